@@ -180,6 +180,19 @@ impl Admin {
         ready.await.map_err(|why| anyhow::anyhow!("{} is not ready after {patience:?}: {why}", self.address))
     }
 
+    /// The value of a counter with a single series. A counter that has never been incremented is not listed, and is 0.
+    ///
+    /// # Errors
+    /// When the node does not return its metrics.
+    pub async fn counter(&self, name: &str) -> anyhow::Result<u64> {
+        let exchanged = timeout(ADMIN_TIMEOUT, self.exchange(Method::GET, "/metrics", None::<&()>)).await;
+        let (status, body) = exchanged.with_context(|| format!("reading the metrics of {}", self.address))??;
+        anyhow::ensure!(status == 200, "{} returned status {status} for its metrics", self.address);
+        let text = String::from_utf8_lossy(&body);
+        let line = text.lines().find(|line| line.split([' ', '{']).next() == Some(name));
+        Ok(line.and_then(|line| line.rsplit(' ').next()).unwrap_or("0").parse()?)
+    }
+
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: Method,

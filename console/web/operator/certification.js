@@ -22,6 +22,7 @@ const rate = (value) => `${number(Math.round(value))}/s`;
  * @type {Record<string, (value: number) => string>}
  */
 const UNITS = {
+  _bytes_per_second: (n) => `${bytes(n)}/s`,
   _per_second: rate,
   _us: (us) => milliseconds(us / 1000),
   _ms: milliseconds,
@@ -87,6 +88,7 @@ function requirement({ what, threshold }) {
 /** @param {Statement} statement */
 function headlines({ criteria, phases }) {
   const repairRate = phases.find(({ phase }) => phase === "slow_disk")?.figures.disk_loss_repair_bytes_per_second;
+  const codedRate = phases.find(({ phase }) => phase === "verify")?.figures.coded_read_bytes_per_second;
   const figures = [
     ["Highest sustained load", "ramp", "knee_per_second"],
     ["PUT latency, p99", "hold", "put_p99_us"],
@@ -101,6 +103,7 @@ function headlines({ criteria, phases }) {
     { label: "Criteria met", value: `${criteria.filter(isMet).length} of ${criteria.length}` },
     ...figures,
     ...(repairRate ? [{ label: "Repair of a lost disk", value: `${bytes(repairRate)}/s` }] : []),
+    ...(codedRate ? [{ label: "Coded reads with an AZ down", value: `${bytes(codedRate)}/s` }] : []),
   ]);
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The results are part of the slow disk phase, because older builds reject a certificate with an unknown phase.
 
-use super::{judge, loads::TENANTS, mix, rebuild::Rebuild, record::PhaseTrace, run::Run};
+use super::{judge, loads::TENANTS, mix, rebuild::Rebuild, record::PhaseTrace, run::Run, subject::CellUnderTest};
 use crate::load::{Account, Engine};
 use anyhow::Context as _;
 use bulkhead_model::{
@@ -51,6 +51,10 @@ async fn lose_and_verify(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::R
     let sample = Engine::prepare(mix::on_every_disk(&subject.blueprint, run.profile), vec![account], 7).await?;
     let after = node.admin.storage().await?.disks;
     let (disk, new_chunks) = choose(&before, &after).context("the node reports no disks")?;
+    if needs_new_disk(subject).await? {
+        trace.notes.push("the loss of a disk was not tested: the nodes have no spare disk for its shards".into());
+        return Ok(());
+    }
 
     run.event(trace, format!("disk {} of node {} is lost", disk.path, node.id));
     let began = run.now_ms();
@@ -70,6 +74,17 @@ async fn lose_and_verify(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::R
     trace.notes.extend(verified.examples);
     subject.fault(node, &Fault::Mend).await?;
     subject.wait_until_whole().await
+}
+
+/// Whether a lost disk may hold shards that no other disk of its node can take. A node's only disk is just emptied.
+async fn needs_new_disk(subject: &CellUnderTest) -> anyhow::Result<bool> {
+    let blueprint = &subject.blueprint;
+    if blueprint.data_disks() == 1 || blueprint.data_disks() > blueprint.disks_per_node_min() {
+        return Ok(false);
+    }
+    let coding = subject.coding().await?;
+    let soon = mix::coded_during_run(blueprint).map_or(0, |_| coding.waiting_bytes);
+    Ok(soon + coding.coded_bytes + coding.shards_only_bytes > 0)
 }
 
 fn record(run: &Run<'_>, trace: &mut PhaseTrace, rebuild: &Rebuild, new_chunks: u64) -> anyhow::Result<()> {

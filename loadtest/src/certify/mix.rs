@@ -7,6 +7,7 @@ use crate::{
 use bulkhead_model::{
     Blueprint,
     certification::{Profile, Timetable},
+    erasure::Erasure,
 };
 
 /// The two object sizes: small objects are stored in the index, large ones as chunks. The mix of both gives the declared bytes per second.
@@ -30,6 +31,8 @@ const SAMPLE_OBJECT_BYTES_MIN: u64 = 128 << 10;
 /// A full run writes as much as a disk transfers in this time, or this many bytes if its rate is not declared.
 const FULL_SAMPLE_SECONDS: u64 = 10;
 const FULL_SAMPLE_BYTES: u64 = 256 << 20;
+/// The control plane stops a certification after this time.
+const RUN_SECONDS_MAX: u64 = 6 * 60 * 60;
 
 /// The declared load, from several accounts.
 pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
@@ -81,7 +84,9 @@ pub fn on_every_disk(blueprint: &Blueprint, profile: Profile) -> Workload {
     let (size, per_disk) = match profile {
         Profile::Quick => (SAMPLE_OBJECT_BYTES_MIN, QUICK_SAMPLE_OBJECTS),
         Profile::Full => {
-            let size = SAMPLE_OBJECT_BYTES_MIN.max(blueprint.sizes.chunk_bytes.into());
+            // Coding would change the number of chunks to repair.
+            let uncoded = coded_during_run(blueprint).map_or(u64::MAX, |erasure| erasure.blob_bytes_min / 2);
+            let size = SAMPLE_OBJECT_BYTES_MIN.max(uncoded.min(blueprint.sizes.chunk_bytes.into()));
             let rate = blueprint.hardware.disks.map(|disks| disks.bytes_per_second);
             (size, rate.map_or(FULL_SAMPLE_BYTES, |rate| rate * FULL_SAMPLE_SECONDS).div_ceil(size))
         }
@@ -92,6 +97,11 @@ pub fn on_every_disk(blueprint: &Blueprint, profile: Profile) -> Workload {
     let group = &mut workload.groups[0];
     (group.accounts, group.keys, group.sizes) = (1, wanted.min(room).max(1) as u32, Sizes::Fixed(Size(size)));
     workload
+}
+
+/// The blueprint's erasure coding, if its delay is so short that ordinary objects of a run may be coded.
+pub fn coded_during_run(blueprint: &Blueprint) -> Option<Erasure> {
+    blueprint.erasure().filter(|erasure| erasure.after_seconds < RUN_SECONDS_MAX)
 }
 
 /// Quiet accounts, and a noisy one that sends ten times its limit. Returns that limit too, in PUTs per second.

@@ -6,12 +6,14 @@
 //! ```
 //! The blueprint has the objectives. The certificate has the measured figures, whether or not they meet them.
 
+mod coded_reads;
 mod disk_loss;
 mod faults;
 mod filling;
 mod isolation;
 mod judge;
 mod key;
+mod large_objects;
 mod loads;
 mod mix;
 mod options;
@@ -23,9 +25,11 @@ mod run;
 mod subject;
 
 pub use key::{read_or_make, read_public};
+pub(crate) use large_objects::{LargeObjects, SLOW_DOWN};
 pub use options::{Broken, Certify};
 pub use rebuild::Rebuild;
 pub use record::{Event, PhaseTrace, Step, Tick, Trace};
+pub(crate) use run::declared_load;
 pub use subject::{CellUnderTest, Node};
 
 use crate::{clock, html, load::View, machine};
@@ -58,8 +62,9 @@ pub async fn run(certify: &Certify) -> anyhow::Result<()> {
     let timetable = subject.blueprint.certification.timetable(certify.profile());
     let lasts: u64 = Phase::ALL.into_iter().map(|phase| timetable.lasts_ms(phase)).sum();
     let repair = if certify.profile() == Profile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
+    let coding = subject.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
     // The objects of the filling are also listed, and deleted in the end. So it counts three times.
-    subject.mark(Duration::from_millis(lasts * 2) + certify.filling() * 3 + repair).await?;
+    subject.mark(Duration::from_millis(lasts * 2) + certify.filling() * 3 + repair + coding).await?;
     let tried = tokio::select! {
         tried = try_all(certify, subject) => tried,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),

@@ -1,7 +1,7 @@
 //! Runs the phases of a certification in order, and collects their traces.
 
 use super::{
-    disk_loss, faults, isolation, judge, loads, mix,
+    coded_reads, disk_loss, faults, isolation, judge, loads, mix,
     record::{Event, PhaseTrace},
     room,
     subject::{CellUnderTest, Made},
@@ -100,7 +100,10 @@ impl<'a> Run<'a> {
             Phase::Isolation => isolation::run(self, trace).await,
             Phase::Background => loads::background(self, trace).await,
             Phase::Full => room::full(self, trace).await,
-            Phase::Verify => room::verify(self, trace).await,
+            Phase::Verify => {
+                room::verify(self, trace).await?;
+                coded_reads::run(self, trace).await
+            }
         }
     }
 
@@ -216,6 +219,12 @@ pub async fn engine(
     let engine = Engine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
     let fine = timetable.hold_ms < 20_000;
     Ok((engine.ticking(if fine { FINE_TICK } else { COARSE_TICK }), made))
+}
+
+/// Prepares the blueprint's declared load, for use outside a certification.
+pub(crate) async fn declared_load(subject: &CellUnderTest) -> anyhow::Result<Engine> {
+    let timetable = subject.blueprint.certification.timetable(Profile::Quick);
+    Ok(engine(subject, mix::declared(&subject.blueprint, timetable), timetable, super::SEED).await?.0)
 }
 
 /// Adds the criterion that no answer was wrong.

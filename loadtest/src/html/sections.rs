@@ -156,7 +156,11 @@ fn highlight(phase: &PhaseTrace) -> String {
                 figure("real_objects_wanted")
             )
         }
-        Phase::Verify => format!("{} keys, {} wrong", figure("keys"), figure("keys_wrong")),
+        Phase::Verify => {
+            let keys = format!("{} keys, {} wrong", figure("keys"), figure("keys_wrong"));
+            let Some(rate) = phase.figures.get("coded_read_bytes_per_second") else { return keys };
+            format!("{keys}; coded data read at {}/s with an AZ down", bulkhead_model::text::bytes(*rate))
+        }
         Phase::Overload => format!("{} answers/s", figure("answered_per_second")),
         Phase::SlowDisk => match phase.figures.get("disk_loss_repair_bytes_per_second") {
             Some(rate) => format!("lost disk repaired at {}/s", bulkhead_model::text::bytes(*rate)),

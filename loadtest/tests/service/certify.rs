@@ -15,9 +15,10 @@ use bulkhead_loadtest::{
 use bulkhead_model::{
     Blueprint, Certificate,
     api::faults::{Fault, Mark, Purpose},
-    blueprint::hardware::Disks,
+    blueprint::{Redundancy, hardware::Disks},
     certificate::{Statement, Threshold},
     certification::Phase,
+    erasure::Erasure,
 };
 use futures::FutureExt;
 use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
@@ -27,6 +28,7 @@ pub const CASES: &[Case] = &[
     ("a_quick_certificate_is_good_and_no_other", |fleet| quick(fleet).boxed_local()),
     ("a_node_is_cut_off_and_stopped_by_its_admin_api_and_comes_back", |fleet| from_afar(fleet).boxed_local()),
     ("a_lost_disk_returns_after_a_killed_run_and_is_never_taken_from_tenants", |_| lost_disk().boxed_local()),
+    ("the_certificate_of_a_coded_cell_has_its_read_rate_with_an_az_down", |_| coded().boxed_local()),
     ("a_cell_with_a_bucket_is_not_broken_on_purpose", |fleet| occupied(fleet).boxed_local()),
     ("a_cell_that_is_broken_is_not_certified_and_the_criterion_says_why", |fleet| broken(fleet).boxed_local()),
 ];
@@ -130,6 +132,30 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     ensure!(report.contains("lost disk repaired at"), "the report has no repair rate");
     let same = loadtest(&["diff", text(&certificate), text(&certificate)]).await?;
     ensure!(same.success, "{}", same.said);
+    Ok(Verdict::Passed)
+}
+
+/// Uses the delays of a production cell, which certification must not wait for.
+async fn coded() -> anyhow::Result<Verdict> {
+    let options = ClusterOptions { small: true, modest: true, ..ClusterOptions::default() };
+    let declare = |dev: &mut Blueprint| {
+        dev.redundancy = Redundancy::Erasure(Erasure::default());
+        dev.background.grace_seconds = 4 * 60 * 60;
+        dev.sizes.extent_bytes = 16 << 20;
+    };
+    let private = PrivateCluster::up_with(&binaries()?, options, declare).await?;
+    let data = private.cluster().data();
+    let out = data.join("certified");
+    let ended = loadtest(&["certify", "--data", text(data), "--out", text(&out)]).await?;
+    println!("{}", ended.said);
+    let written = std::fs::read(out.join("certificate.json")).with_context(|| ended.said.clone())?;
+    let statement = as_on_an_idle_machine(Certificate::parse(&written)?)?;
+    for name in ["coded_read_bytes_per_second", "coded_chunks_reconstructed", "disk_loss_repaired_chunks"] {
+        let criterion = statement.criteria.iter().find(|criterion| criterion.what == name);
+        ensure!(criterion.is_some_and(|criterion| !criterion.threshold.admits(0)), "{name} is not required");
+    }
+    let report = std::fs::read_to_string(out.join("report.html"))?;
+    ensure!(report.contains("coded data read at"), "the report has no rate for coded data");
     Ok(Verdict::Passed)
 }
 
