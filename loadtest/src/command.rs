@@ -3,9 +3,9 @@
 use crate::{
     certify, compare,
     scenario::{
-        bench, bigobject, certificates, chaos, corrupt, crash, disks, events, fill, graynode, growth, listing, load,
-        moves, neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks,
-        sickcell, slowclients, warp, wipe,
+        bench, bigobject, certificates, chaos, coding, corrupt, crash, disks, events, fill, graynode, growth, listing,
+        load, moves, neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds,
+        runbooks, sickcell, slowclients, warp, wipe,
     },
 };
 use clap::{Parser, Subcommand};
@@ -59,6 +59,10 @@ pub enum Command {
     ///
     /// Starts temporary fleets with throttled disks. Compares one disk with six, then hangs and loses a disk under load.
     Disks(disks::Options),
+    /// Measure the disk space, read rate and cost of erasure coding
+    ///
+    /// Starts two temporary fleets, and compares coded data with replicated data, also with an AZ down.
+    Coding(coding::Options),
     /// Move accounts between cells under load
     ///
     /// Also crashes servers during moves, undoes a move, drains a cell, and verifies every object.
@@ -155,6 +159,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Corrupt(options) => corrupt::run(&options).await,
         Command::Wipe(options) => wipe::run(&options).await,
         Command::Disks(options) => disks::run(&options).await,
+        Command::Coding(options) => coding::run(&options).await,
         Command::Moves(options) => moves::run(&options).await,
         Command::Events(options) => events::faults::run(&options).await,
         Command::EventsConsumer(options) => events::consumer::run(&options).await,

@@ -6,6 +6,7 @@ mod cell;
 mod failures;
 mod throughput;
 
+use super::targets::Targets;
 use cell::SlowCell;
 use clap::{Args, ValueEnum};
 use std::time::Duration;
@@ -37,19 +38,6 @@ enum Part {
     Failures,
 }
 
-/// The targets that a run has missed.
-#[derive(Default)]
-struct Targets(Vec<String>);
-
-impl Targets {
-    fn check(&mut self, is_met: bool, result: String) {
-        println!("{:<6} {result}", if is_met { "ok" } else { "MISSED" });
-        if !is_met {
-            self.0.push(result);
-        }
-    }
-}
-
 /// Runs the test on private clusters.
 ///
 /// # Errors
@@ -72,7 +60,5 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
         let cell = SlowCell::start(MANY_DISKS).await?;
         failures::measure(&cell, options.lost_mib << 20, window, &mut targets).await?;
     }
-    anyhow::ensure!(targets.0.is_empty(), "missed targets: {}", targets.0.join("; "));
-    println!("disks passed");
-    Ok(())
+    targets.finish("disks")
 }

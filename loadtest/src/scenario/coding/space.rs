@@ -1,0 +1,65 @@
+//! Measures the disk space of coded objects after their copies have been freed.
+
+use super::{FilledCell, Targets};
+use crate::{clock, limits::SPACE_TIMEOUT, machine};
+use anyhow::Context as _;
+use bulkhead_model::{api::cell::NodeStorage, text};
+use std::time::Duration;
+
+const RAW_RATIO_MAX: f64 = 1.85;
+/// Compaction has finished if nothing changes for this long, which is three times its interval.
+const QUIET: Duration = Duration::from_secs(15);
+
+/// Bytes on all nodes.
+#[derive(Default, PartialEq, Eq)]
+struct Space {
+    /// Allocated to extent files, including the trash, according to the file system.
+    allocated: u64,
+    /// The part of `allocated` that is ready for new data: spare files, and the ends of open extents.
+    unwritten: u64,
+    /// Records that are still needed, according to the nodes.
+    live: u64,
+}
+
+pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow::Result<()> {
+    let (stored, deadline) = (cell.objects.bytes(), clock::now() + SPACE_TIMEOUT);
+    let mut space = Space::default();
+    loop {
+        let earlier = std::mem::take(&mut space);
+        for node in cell.subject.storage().await? {
+            space.add_node(&node)?;
+        }
+        if space == earlier && space.live < 3 * stored {
+            break;
+        }
+        anyhow::ensure!(clock::now() < deadline, "the copies were not freed: {} are live", text::bytes(space.live));
+        tokio::time::sleep(QUIET).await;
+    }
+    let used = space.allocated - space.unwritten;
+    let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::bytes);
+    anyhow::ensure!(used >= stored, "found only {total} of extent files for {live} of records");
+    println!("       extent files take {total}, of which {live} are live and {unwritten} are preallocated");
+    let ratio = used as f64 / stored as f64;
+    targets.check(ratio <= RAW_RATIO_MAX, format!("space: {ratio:.3} bytes per stored byte (target {RAW_RATIO_MAX})"));
+    Ok(())
+}
+
+impl Space {
+    fn add_node(&mut self, node: &NodeStorage) -> anyhow::Result<()> {
+        self.live += node.live_and_dead().0;
+        for disk in &node.disks {
+            for entry in std::fs::read_dir(&disk.path).with_context(|| format!("reading {}", disk.path))? {
+                let file = entry?.path();
+                let allocated = machine::disk_bytes(&file);
+                self.allocated += allocated;
+                let extent = node.extents.iter().find(|extent| file.ends_with(&extent.extent));
+                if let Some(open) = extent.filter(|extent| extent.state == "open") {
+                    self.unwritten += allocated.saturating_sub(open.live + open.dead);
+                } else if file.extension().is_some_and(|suffix| suffix == "new") {
+                    self.unwritten += allocated;
+                }
+            }
+        }
+        Ok(())
+    }
+}
