@@ -34,7 +34,7 @@ class CommandFailed(Exception):
 def blueprint(**values):
     """Decorates a test whose cells differ from the blueprint `dev`, as in `@blueprint(nodes_per_az=3)`.
 
-    A dictionary adds keys to the table of that name.
+    A dictionary adds keys to the table of that name. `base="dev-coded", name="dev"` starts from another blueprint.
     """
 
     def decorate(test):
@@ -174,7 +174,8 @@ class Fleet:
         self.s3_address, self.endpoint_node = f"127.0.0.1:{self.port}", None
 
     def up(self, values, *options):
-        text, blueprints = BLUEPRINT.read_text(), Path(self.dir, "blueprints")
+        values = dict(values)
+        text, blueprints = BLUEPRINT.with_stem(values.pop("base", "dev")).read_text(), Path(self.dir, "blueprints")
         # Each node preallocates an extent. At the usual size, a few fleets can fill the disk.
         for name, value in ({"extent_bytes": 128 << 20} | values).items():
             if isinstance(value, dict):
