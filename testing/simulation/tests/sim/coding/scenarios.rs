@@ -164,7 +164,9 @@ fn losses(world: &mut World) -> Result<(), String> {
         world.read_object(&object).map_err(|why| format!("without AZ {node} and a disk: {why}"))?;
         replace_disks(world, &disk)?;
     }
+    // A node never takes its last disk out of service, so each keeps one here.
     let mut disks = all_disks();
+    disks.retain(|(node, bay)| node % INSTALLED != *bay);
     disks.sort_by_cached_key(|_| world.rng.u64());
     let (four, fifth) = (&disks[..SCHEME.parity()], [disks[SCHEME.parity()]]);
     set_defects(world, four, Some(Defect::Failed));

@@ -26,7 +26,7 @@ impl Feature for Coding {
 
     /// Every other one of these seeds also has the faults of disks.
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        if seed % 21 == 12 { vec![ERASURE_CODING, DEGRADE] } else { Vec::new() }
+        if matches!(seed % 42, 22 | 33) { vec![ERASURE_CODING, DEGRADE] } else { Vec::new() }
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
