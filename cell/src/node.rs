@@ -22,7 +22,7 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
 use bulkhead_cell_jobs::{
-    Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
+    Context, Jobs, Runner, coding, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
     log_delivery::LogDelivery, named_keys::KeepNamedKeys, old_objects::EncryptOldObjects, outbox::Outbox,
     pace::Tenants, packs::RewritePacks, purge::Purges, rewind::Rewinds, root_keys::KeepRootKeys, start_room::StartRoom,
     usage::KeepUsage, webhooks::Webhooks,
@@ -140,9 +140,8 @@ impl Node {
         let jobs = bulkhead_cell_jobs::runner(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;
         start_room.into_iter().for_each(|job| jobs.start(job));
-        start_jobs_of_calls(&cell, &config, &jobs);
         let purges = Purges::default();
-        maintenance(&config, &cell, &figures, &purges).start(&jobs);
+        start_jobs(&cell, &config, maintenance(&config, &cell, &figures, &purges), &jobs);
 
         let tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
         let limiter = limiter(&config, &index, &env);
@@ -281,7 +280,7 @@ async fn open_stores(
 ) -> Result<(Replica, ChunkStore, Option<StartRoom>), StartError> {
     let sizes = &config.blueprint.sizes;
     let (local, replica) = (chunk_store(config.file.node, sizes), replica_config(config, sizes, wire));
-    let machine = Arc::new(Index::new(config.blueprint.capacity.clone()));
+    let machine = Arc::new(Index::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
     let client = || Client::new(Some(&config.peer_token), wire.client());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
     if let Some(disks) = simulated {
@@ -305,6 +304,13 @@ fn with_journals(cell: NodeContext, config: &Config, jobs: &Runner) -> Result<No
     jobs.start(KeepJournals { journals: Arc::clone(&journals), index, settings, tasks: env.tasks });
     jobs.start(LogDelivery::new(cell.clone(), Arc::clone(&journals), config.file.region.clone()));
     Ok(NodeContext { journals: Some(journals), ..cell })
+}
+
+/// Coding starts first, because other jobs may read coded chunks.
+fn start_jobs(cell: &NodeContext, config: &Config, maintenance: Jobs, jobs: &Runner) {
+    coding::start(&maintenance.cx, config.file.node, &config.blueprint, jobs);
+    start_jobs_of_calls(cell, config, jobs);
+    maintenance.start(jobs);
 }
 
 /// Starts the jobs that finish what calls leave, and those that keep their keys.
@@ -380,6 +386,7 @@ fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
         voters: config.blueprint.voters() as usize,
         lists_all_extents: config.blueprint.hardware.disks.is_none(),
         disks_min: config.blueprint.disks_per_node_min(),
+        scheme: config.blueprint.erasure().map(|erasure| erasure.scheme),
         build: build::own().to_owned(),
         region: config.file.region.clone(),
         s3: config.file.s3,

@@ -1,10 +1,10 @@
 //! Gauges that are read at each scrape: the cell's usage as this node knows it, the node's load, its disk and its clock.
 
-use super::{Admin, storage};
+use super::{Admin, coding, storage};
 use bulkhead_cell_index::keys;
 use bulkhead_model::{
     Timestamp,
-    api::cell::{CellUsage, DiskLatency, NodeDisk},
+    api::cell::{CellUsage, CodingFigures, DiskLatency, NodeDisk},
     blueprint::Capacity,
 };
 use bulkhead_service::telemetry::Metrics;
@@ -50,6 +50,9 @@ pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
         load(&admin);
         let mut gauges = optional.lock();
         machine(&admin, &mut gauges);
+        if let Some(figures) = coding::figures(&admin) {
+            coding_progress(&figures, &mut gauges);
+        }
         storage::node_disks(&admin).iter().for_each(|one| disk(one, &mut gauges));
         gauges.publish();
     })
@@ -65,6 +68,19 @@ fn usage(usage: &CellUsage, capacity: &Capacity) {
         gauge!("bulkhead_cell_used", "dimension" => dimension).set(used as f64);
         gauge!("bulkhead_cell_capacity", "dimension" => dimension).set(max as f64);
     }
+}
+
+fn coding_progress(figures: &CodingFigures, gauges: &mut OptionalGauges) {
+    for (phase, bytes) in [
+        ("small", figures.small_bytes),
+        ("waiting", figures.waiting_bytes),
+        ("coded", figures.coded_bytes),
+        ("shards_only", figures.shards_only_bytes),
+    ] {
+        gauge!("bulkhead_coding_bytes", "phase" => phase).set(bytes as f64);
+    }
+    gauges.set("bulkhead_coding_raw_bytes", None, Some(figures.raw_bytes as f64));
+    gauges.set("bulkhead_coding_overdue_seconds", None, Some(figures.overdue_seconds as f64));
 }
 
 fn load(admin: &Admin) {

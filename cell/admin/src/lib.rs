@@ -6,6 +6,7 @@ mod access;
 mod accounts;
 mod cell;
 mod changes;
+mod coding;
 mod damage;
 mod destinations;
 pub mod disks;
@@ -79,6 +80,8 @@ pub struct Identity {
     pub lists_all_extents: bool,
     /// The number of data disks that the node needs to keep the shards of a chunk apart.
     pub disks_min: u32,
+    /// `None` in a replicated cell.
+    pub scheme: Option<bulkhead_model::erasure::Scheme>,
     pub build: String,
     pub region: String,
     pub s3: SocketAddr,

@@ -1,6 +1,6 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without asking other nodes.
 
-use super::{Admin, disks::OFFLINE};
+use super::{Admin, coding, disks::OFFLINE};
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::{DiskFigures, DiskStore, ExtentFigures, Outage, health::DiskState, latency::Latency};
 use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
@@ -36,6 +36,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         disks: node_disks(&admin),
         shard_disks: (admin.identity.disks_min > 1).then(|| admin.chunks.local().shard_disks(admin.identity.disks_min)),
         redundancy: redundancy(&admin),
+        coding: coding::figures(&admin),
         disk: disk_of(disk),
     })
 }

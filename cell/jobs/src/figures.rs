@@ -75,6 +75,8 @@ pub struct Removed {
 /// Shared by the jobs and the admin API.
 #[derive(Default)]
 pub struct Figures {
+    /// The cell's erasure coding scheme. Never set in a replicated cell.
+    pub scheme: OnceLock<Scheme>,
     now: Mutex<Snapshot>,
     /// The cell's nodes when the last complete census began.
     covered: Mutex<Option<Arc<Topology>>>,

@@ -1,6 +1,7 @@
 //! Background jobs of a node: one file each. The [`Runner`] runs them, and `bulkhead cell jobs` lists them.
 
 pub mod census;
+pub mod coding;
 pub mod compact;
 pub mod epochs;
 pub mod figures;

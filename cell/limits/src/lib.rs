@@ -4,6 +4,7 @@
 mod admission;
 pub mod archive;
 mod chunks;
+pub mod coding;
 pub mod dedup;
 pub mod encryption;
 pub mod endpoint;

@@ -111,6 +111,7 @@ mod tests {
             disks: Vec::new(),
             shard_disks: None,
             redundancy: None,
+            coding: None,
             chunks: 0,
             extents: vec![],
             trash: TrashStorage::default(),

@@ -189,6 +189,7 @@ mod tests {
             disks: Vec::new(),
             shard_disks: None,
             redundancy: None,
+            coding: None,
             chunks: 1,
             extents: Vec::new(),
             trash: TrashStorage::default(),

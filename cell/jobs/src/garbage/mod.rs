@@ -118,7 +118,11 @@ impl Garbage {
         loop {
             let page = self.page(at, Duration::ZERO).await?;
             for (_, segment) in &page.ready {
-                let chunks: Vec<_> = chunks_of(segment).collect();
+                let mut chunks: Vec<_> = chunks_of(segment).collect();
+                // A blob that was deleted while it was being coded has shards, but no row that says so.
+                if let Some(&scheme) = self.cx.figures.scheme.get() {
+                    chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shards(scheme)));
+                }
                 let freed = self.cx.chunks.local().free(&chunks);
                 self.freed += freed.chunks;
                 self.cx.figures.freed(freed);

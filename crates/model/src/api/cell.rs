@@ -49,6 +49,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 mod access;
+mod coding;
 mod disks;
 mod document;
 mod holdings;
@@ -63,6 +64,7 @@ mod users;
 pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
+pub use coding::CodingFigures;
 pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks};
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
@@ -262,6 +264,9 @@ pub struct NodeStorage {
     /// `None` if no copies are missing, and from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,
+    /// `None` in a replicated cell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coding: Option<CodingFigures>,
     pub chunks: u64,
     /// The oldest first. If the blueprint declares its disks, a node with thousands of extents sums up those with the
     /// fewest dead bytes in a last entry.

@@ -93,6 +93,16 @@ pub static REPAIR_RATE: Setting = Setting {
     about: "Maximum rate at which a node repairs missing chunk copies.",
 };
 
+pub static CODING: Setting = Setting {
+    name: "cell.coding",
+    kind: Kind::Choice { of: &["paused", "gentle", "normal"], default: "normal" },
+    critical: true,
+    reader: Reader::Cells,
+    per_account: false,
+    about: "How fast blobs are erasure coded: paused codes nothing and keeps the remaining copies, gentle uses the \
+     minimum rate, and normal uses spare capacity.",
+};
+
 pub static COMPACTION: Setting = Setting {
     name: "cell.compaction",
     kind: Kind::Choice { of: &["gentle", "normal", "eager"], default: "normal" },
@@ -190,13 +200,14 @@ pub static UNDO_DAYS: Setting = Setting {
 };
 
 /// All settings.
-pub static KNOWN: [&Setting; 15] = [
+pub static KNOWN: [&Setting; 16] = [
     &SECOND_TRIES,
     &THROTTLE,
     &COMPARE_NODES,
     &RETRY_PERCENT,
     &REPAIR_RATE,
     &COMPACTION,
+    &CODING,
     &LIFECYCLE_DAY,
     &BUCKETS_WITH_ACLS,
     &IDENTITY_PROVIDERS,

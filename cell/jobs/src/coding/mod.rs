@@ -1,0 +1,70 @@
+//! Erasure coding in the background: [`Coder`] stores the shards of blobs, and [`Copies`] later frees their copies.
+//!
+//! Both work from the [queues of the index](bulkhead_cell_index::coding) and keep nothing on disk. After a crash they
+//! repeat the step that the index has not recorded.
+
+mod coder;
+mod copies;
+mod failures;
+mod layouts;
+mod plan;
+
+pub use coder::{Coder, CodingError};
+pub use copies::Copies;
+pub use layouts::IndexLayouts;
+
+use super::{Context, IndexError, Runner, blocking, execute};
+use bulkhead_cell_chunks::Topology;
+use bulkhead_cell_index::{
+    coding::{CodingCommand, Position, Queue},
+    command::Command,
+    format::V14,
+    record::Segment,
+};
+use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::PAGE_ENTRIES};
+use bulkhead_model::{Blueprint, NodeId, Timestamp, erasure::Scheme, settings::CODING};
+use std::{collections::BTreeSet, sync::Arc};
+
+type Entry = (Timestamp, Segment);
+
+/// Lets the chunk store read coded chunks, and starts both jobs. Does nothing in a replicated cell.
+/// Call this before anything reads or repairs a chunk.
+pub fn start(cx: &Context, node: NodeId, blueprint: &Blueprint, runner: &Runner) {
+    let Some((erasure, budget)) = blueprint.erasure().zip(blueprint.raw_budget()) else { return };
+    cx.figures.scheme.get_or_init(|| erasure.scheme);
+    cx.chunks.set_layouts(Arc::new(IndexLayouts(cx.index.clone())));
+    runner.start(Coder::new(cx.clone(), node, erasure.scheme, budget));
+    runner.start(Copies::new(cx.clone(), erasure.scheme));
+}
+
+/// The cell's nodes if blobs may advance to their next phase, or else the reason why they may not.
+fn ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static str> {
+    if cx.settings.choice(&CODING, None, None) == "paused" {
+        return Err("paused by the setting cell.coding");
+    }
+    if !cx.index.replica().status().ready {
+        return Err("waiting for the index");
+    }
+    if cx.index.replica().version() < V14 {
+        return Err("waiting for the cell's format upgrade");
+    }
+    let azs = |topology: &Topology| topology.members().map(|member| &member.az).collect::<BTreeSet<_>>().len();
+    let complete = cx.chunks.topology().filter(|topology| azs(topology) * scheme.per_az() >= scheme.total());
+    complete.ok_or("waiting for a node in every AZ")
+}
+
+/// Reads a page of a queue from this node's state of the index, which may lag behind.
+async fn page(cx: &Context, queue: Queue, from: Position) -> Result<Vec<Entry>, IndexError> {
+    let view = cx.index.local();
+    Ok(blocking(&cx.env.tasks, move || queue.page(view.reader(), from, PAGE_ENTRIES)).await?)
+}
+
+/// Where the next page begins, or `None` if this one is the last.
+fn next_page(entries: &[Entry]) -> Option<Position> {
+    let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
+    Some((*time, u128::from(last.blob).saturating_add(1).into()))
+}
+
+async fn commit(cx: &Context, command: CodingCommand) -> Result<(), IndexError> {
+    execute(&cx.index, Command::Coding(command), cx.env.clock.now() + COMMIT_TIMEOUT).await.map(|_| ())
+}
