@@ -2,6 +2,7 @@
 
 mod accounts;
 mod buckets;
+mod coding;
 mod damage;
 mod encryption;
 mod epochs;

@@ -18,7 +18,7 @@ fn len(cell: &TestCell) -> usize {
 }
 
 /// The context for the jobs of a node, without a grace period for released bytes.
-fn context(node: &TestNode) -> Context {
+pub fn context(node: &TestNode) -> Context {
     let (figures, cell, env) = (Arc::<Figures>::default(), &node.cell, node.env.clone());
     let (index, chunks) = (cell.index.clone(), cell.chunks.clone());
     let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());

@@ -2,6 +2,7 @@
 //! for bucket names.
 
 mod buckets;
+mod coding;
 mod encryption;
 mod faults;
 mod full_disks;
