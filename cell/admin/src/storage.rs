@@ -7,7 +7,7 @@ use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
 use bulkhead_cell_limits::EXTENTS_LISTED;
 use bulkhead_model::api::cell::{
     CensusStorage, DiskCondition, DiskLatency, DiskStorage, ExtentStorage, NodeDisk, NodeDiskState, NodeStorage,
-    Redundancy, ScrubStorage, TrashStorage,
+    Redundancy, ScrubStorage, ShardDisks, TrashStorage,
 };
 
 pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
@@ -34,7 +34,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         census: census_of(&census),
         scrub: scrub_of(&scrub),
         disks: node_disks(&admin),
-        shard_disks: (admin.identity.disks_min > 1).then(|| admin.chunks.local().shard_disks(admin.identity.disks_min)),
+        shard_disks: (admin.identity.disks_min > 1).then(|| shard_disks(&admin)),
         redundancy: redundancy(&admin),
         coding: coding::figures(&admin),
         disk: disk_of(disk),
@@ -49,6 +49,13 @@ pub(super) fn redundancy(admin: &Admin) -> Option<Redundancy> {
         bytes_per_second: outlook.bytes_per_second.unwrap_or(0),
         seconds_left: outlook.seconds_left,
     })
+}
+
+fn shard_disks(admin: &Admin) -> ShardDisks {
+    // Counted first, because any later change of disks makes the number of missing copies unknown.
+    let disks = admin.chunks.local().shard_disks(admin.identity.disks_min);
+    let settled = super::cell::missing_copies(admin).is_some() && admin.chunks.repairs().here() == 0;
+    ShardDisks { settled, ..disks }
 }
 
 pub(super) fn node_disks(admin: &Admin) -> Vec<NodeDisk> {

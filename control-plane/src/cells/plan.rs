@@ -25,6 +25,7 @@ pub async fn copies(cells: &Cells, cell: &CellId, nodes: &[CellNode]) -> Result<
             missing: status.and_then(|status| status.missing_copies).filter(|missing| *missing > 0 || !is_repairing),
             without_source: storage.as_ref().map_or(0, |storage| storage.without_source),
             disks: storage.map(|storage| storage.disks),
+            is_settled: shard_disks.is_some_and(|disks| disks.settled),
             disks_short: shard_disks.map_or(0, |disks| disks.needed.saturating_sub(disks.writable) as usize),
         }
     });

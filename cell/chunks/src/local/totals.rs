@@ -25,7 +25,7 @@ impl LocalStore {
 
     /// Counts the disks that can receive shards, for a node that holds up to `needed` shards of a chunk.
     pub fn shard_disks(&self, needed: u32) -> ShardDisks {
-        let mut counted = ShardDisks { needed, writable: 0, with_room: 0 };
+        let mut counted = ShardDisks { needed, writable: 0, with_room: 0, settled: false };
         for disk in self.set.disks.load().iter().filter(|disk| disk.accepts()) {
             counted.writable += 1;
             counted.with_room += u32::from(!disk.is_full() && disk.missing_bytes() == 0);

@@ -36,7 +36,7 @@ async fn concurrent_shards_get_separate_disks_and_those_of_a_lost_disk_wait_for_
     let lost = store.disks()[1].page(None, usize::MAX);
     machine.disks[1].empty();
     until("the disk is out", || !store.disks()[1].is_in_service()).await;
-    assert_eq!(store.shard_disks(3), ShardDisks { needed: 3, writable: 2, with_room: 2 });
+    assert_eq!(store.shard_disks(3), ShardDisks { needed: 3, writable: 2, with_room: 2, settled: false });
     for id in lost {
         assert!(matches!(put(&store, id).await, Err(NodeError::Disk(_))));
         assert!(!store.has(id) && !store.has_disk_for(id));
@@ -54,7 +54,7 @@ async fn a_shard_does_not_overflow_from_a_full_disk_to_the_disk_of_another_shard
     let store = Machine::new(&[ROOM, 0]).open().await;
     put(&store, shard(0, 0)).await.expect("stored");
     assert_eq!(put(&store, shard(0, 3)).await, Err(NodeError::Full));
-    assert_eq!(store.shard_disks(2), ShardDisks { needed: 2, writable: 2, with_room: 1 });
+    assert_eq!(store.shard_disks(2), ShardDisks { needed: 2, writable: 2, with_room: 1, settled: false });
 }
 
 /// A node whose first disk has both shards, because a restart has brought back the freed one. Its second disk is empty.

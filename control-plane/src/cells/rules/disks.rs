@@ -17,16 +17,18 @@ pub struct Copies {
     pub disks: Option<Vec<NodeDisk>>,
     /// The number of disks that the node must be given before it can rebuild all its shards.
     pub disks_short: usize,
+    /// The node lacks nothing except the shards for which it has no disk.
+    pub is_settled: bool,
 }
 
 impl Copies {
-    /// A node with too few disks never finishes its repair, so it is assumed to lack only the shards of those disks.
     fn gap(&self) -> Gap {
-        let disks_out = self.disks.iter().flatten().filter(|disk| !disk.state.is_in_service()).count();
-        match (self.missing, self.disks_short) {
-            (Some(0), _) => Gap::None,
-            (_, 1..) => Gap::Disks(disks_out.max(self.disks_short)),
-            (_, 0) => Gap::All,
+        if self.missing == Some(0) {
+            Gap::None
+        } else if self.is_settled && self.disks_short > 0 {
+            Gap::Disks(self.disks_short)
+        } else {
+            Gap::All
         }
     }
 }
@@ -34,8 +36,8 @@ impl Copies {
 /// Whether the failed disks of a coded cell are within its margin. Nodes without a spare disk cannot repair their
 /// shards, so under [`may_give_up`] alone, two such nodes would wait for each other forever.
 pub fn is_within_margin(scheme: Scheme, all: &[Copies]) -> bool {
-    // Chunks that are not coded need one complete AZ.
-    let is_complete = |az: &Az| all.iter().all(|node| node.az != *az || node.missing == Some(0));
+    // Chunks that are not coded need one AZ that has all its whole copies.
+    let is_complete = |az: &Az| all.iter().all(|node| node.az != *az || node.gap() != Gap::All);
     all.iter().all(|node| node.without_source == 0)
         && all.iter().any(|node| is_complete(&node.az))
         && is_decodable(scheme, all.iter().map(|node| (&node.az, node.gap())))
@@ -77,6 +79,7 @@ mod tests {
             without_source: 0,
             disks: None,
             disks_short: short.unwrap_or(0),
+            is_settled: short.is_some(),
         };
         (1..).zip(disks).map(copies).collect()
     }
@@ -87,13 +90,22 @@ mod tests {
             ([Some(2), Some(2), Some(0)], true),
             ([Some(1), None, Some(0)], true),
             ([Some(2), None, Some(0)], false),
-            ([Some(1), Some(1), Some(1)], false),
+            ([Some(2), Some(1), Some(1)], true),
+            ([Some(2), Some(2), Some(1)], false),
         ] {
             let mut all = short_of(disks);
             assert_eq!(is_within_margin(Scheme::FivePlusFour, &all), is_allowed, "{disks:?}");
             all[0].without_source = 1;
             assert!(!is_within_margin(Scheme::FivePlusFour, &all));
         }
+    }
+
+    #[test]
+    fn a_node_that_is_still_repairing_may_lack_all_its_shards() {
+        let mut all = short_of([Some(2), Some(1), Some(0)]);
+        all[1].is_settled = false;
+        assert!(!is_within_margin(Scheme::FivePlusFour, &all));
+        assert!(!can_spare_az(Scheme::FivePlusFour, &all[0].az, &all));
     }
 
     #[test]
@@ -123,7 +135,15 @@ mod tests {
         ] {
             let copies = |(node, missing)| {
                 let az = format!("az-{node}").parse().expect("a label");
-                Copies { node: NodeId(node), az, missing, without_source, disks: None, disks_short: 0 }
+                Copies {
+                    node: NodeId(node),
+                    az,
+                    missing,
+                    without_source,
+                    disks: None,
+                    disks_short: 0,
+                    is_settled: false,
+                }
             };
             let all: Vec<_> = (1..).zip(missing).map(copies).collect();
             let verdict = may_give_up(&"c1".parse().expect("a label"), &all[0], is_in_service, &all);

@@ -39,7 +39,7 @@ pub(super) fn of_storage(node: &str, storage: &NodeStorage, slow: &[String]) -> 
 }
 
 /// Explains why a node cannot store all its shards, if it cannot.
-pub fn shard_disk_shortage(ShardDisks { needed, writable, with_room }: ShardDisks) -> Option<String> {
+pub fn shard_disk_shortage(ShardDisks { needed, writable, with_room, .. }: ShardDisks) -> Option<String> {
     let (usable, state) = if writable < needed { (writable, "in service") } else { (with_room, "with free space") };
     let disks = text::count(usable, "data disk");
     (usable < needed)
@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_node_with_too_few_disks_for_its_shards_asks_for_a_disk() {
-        let found = |writable, with_room| of_shard_disks("c1-2", ShardDisks { needed: 3, writable, with_room });
+        let found =
+            |writable, with_room| of_shard_disks("c1-2", ShardDisks { needed: 3, writable, with_room, settled: true });
         assert_eq!(found(4, 3), None);
         assert!(found(2, 2).is_some_and(|one| one.kind == Kind::CopiesMissing && one.help.starts_with("replace")));
         assert!(found(3, 2).is_some_and(|one| one.kind == Kind::DiskFull && one.what.contains("2 data disks")));

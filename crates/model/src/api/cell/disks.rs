@@ -78,6 +78,8 @@ pub struct ShardDisks {
     pub writable: u32,
     /// Writable disks that are not full.
     pub with_room: u32,
+    /// The node is known to lack nothing except the shards for which it has no disk.
+    pub settled: bool,
 }
 
 /// The repair work that remains until a node has all its chunks.
