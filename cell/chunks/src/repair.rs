@@ -103,7 +103,9 @@ impl ChunkStore {
             self.queue_for_repair(id);
         }
         if let Some(layout) = layout {
-            id.shards(layout.scheme).for_each(|shard| self.queue_for_repair(shard));
+            id.shards(layout.scheme)
+                .filter(|shard| !self.local().has(*shard))
+                .for_each(|shard| self.queue_for_repair(shard));
         }
         self.shared.repairs.note_lost(id, is_unrecoverable);
     }

@@ -58,7 +58,7 @@ impl Stripe {
         shard_len(self.scheme, self.len) - TRAILER_BYTES
     }
 
-    fn trailer(self, number: usize, chunk_crc: u32, piece: &[u8]) -> Vec<u8> {
+    pub(super) fn trailer(self, number: usize, chunk_crc: u32, piece: &[u8]) -> Vec<u8> {
         let fields = [self.shard(number).index, self.len, chunk_crc, crc32_iscsi(piece)].map(u32::to_le_bytes);
         let check = crc32_iscsi(&[self.id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
         [self.len, chunk_crc, check].map(u32::to_le_bytes).concat()

@@ -28,18 +28,24 @@ pub(crate) async fn reconstruct(
     class: Class,
     deadline: Instant,
 ) -> Result<Bytes, ChunkRepairError> {
-    let waiting = sources(shared, stripe, avoid);
-    let is_unplaced = |number: &usize| waiting.iter().all(|source| source.number != *number);
-    let possible = (0..stripe.scheme.total()).filter(is_unplaced).collect();
-    let (running, pieces, failures) = (FuturesUnordered::new(), Vec::new(), Vec::new());
-    let pieces = Search { shared, stripe, class, deadline, waiting, running, pieces, possible, failures }.run().await?;
-    metrics::counter!("bulkhead_chunk_reconstructions_total").increment(1);
-    let decoded = shared.env.tasks.blocking(move || stripe.assemble(&pieces)).await;
-    decoded.map_err(|error| ChunkRepairError::Unavailable(error.to_string()))?.map_err(|error| {
+    // After a checksum mismatch, each shard of the first attempt is left out once.
+    let mut doubted: Option<Vec<usize>> = None;
+    let mut left_out: Option<usize> = None;
+    loop {
+        let mut waiting = sources(shared, stripe, avoid);
+        waiting.retain(|source| Some(source.number) != left_out);
+        let pieces = Search::new(shared, stripe, waiting, class, deadline).run().await?;
+        let untried = doubted.get_or_insert_with(|| pieces.iter().map(|piece| piece.number).collect());
+        metrics::counter!("bulkhead_chunk_reconstructions_total").increment(1);
+        let decoded = shared.env.tasks.blocking(move || stripe.assemble(&pieces)).await;
+        let error = match decoded.map_err(|error| ChunkRepairError::Unavailable(error.to_string()))? {
+            Ok(chunk) => return Ok(chunk),
+            Err(error) => error,
+        };
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
-        tracing::error!(chunk = %stripe.id, %error, "a chunk could not be decoded from its shards");
-        ChunkRepairError::Unavailable(error.to_string())
-    })
+        tracing::error!(chunk = %stripe.id, ?left_out, %error, "a chunk could not be decoded from its shards");
+        left_out = Some(untried.pop().ok_or_else(|| ChunkRepairError::Unavailable(error.to_string()))?);
+    }
 }
 
 /// The sources, the best first. Decoding a local shard is cheaper than fetching a data shard.
@@ -93,7 +99,14 @@ struct Search<'a> {
     failures: Vec<String>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(shared: &'a Shared, stripe: Stripe, waiting: VecDeque<Source>, class: Class, deadline: Instant) -> Self {
+        let is_never_asked = |number: &usize| waiting.iter().all(|source| source.number != *number);
+        let possible = (0..stripe.scheme.total()).filter(is_never_asked).collect();
+        let (running, pieces, failures) = Default::default();
+        Self { shared, stripe, class, deadline, waiting, running, pieces, possible, failures }
+    }
+
     async fn run(mut self) -> Result<Vec<Piece>, ChunkRepairError> {
         let hedge = if self.class == Class::Foreground { self.shared.hedge_delay.get() } else { REBUILD_HEDGE };
         loop {

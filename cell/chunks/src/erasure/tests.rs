@@ -227,6 +227,19 @@ async fn a_shard_under_the_wrong_id_is_not_used() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reconstruction_leaves_out_wrong_parity_with_a_valid_trailer() {
+    let cell = Cell::new(SHARDS_ONLY).await;
+    cell.free([0, 5].map(shard));
+    let piece = bytes(2, PIECE).to_vec();
+    let trailer = CODED.stripe(id(1)).trailer(5, crc_fast::crc32_iscsi(&bytes(1, LEN)), &piece);
+    let wrong = Chunk { id: shard(5), account: account(), payload: Payload::seal([piece, trailer].concat().into()) };
+    cell.holder(5).put(wrong, deadline()).await.expect("stored");
+    assert_eq!(cell.read(0..LEN).await, Ok(()));
+    cell.free([6, 7, 8].map(shard));
+    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_index_is_behind_still_reads_a_coded_chunk() {
     let cell = Cell::new(SHARDS_ONLY).await;
     *cell.world.local.lock() = None;
