@@ -127,6 +127,7 @@ impl Node {
         let cell = NodeContext::new(index.clone(), chunks.clone(), names, keyring, env.clone(), &sizes)
             .in_region(&file.region)
             .with_capacity(config.blueprint.capacity.clone())
+            .with_raw_budget(config.blueprint.raw_budget())
             .behind(admission.clone())
             .marked(injector.clone());
 
@@ -135,7 +136,7 @@ impl Node {
         let figures = Arc::default();
         let settings = settings(&config, control_plane.clone(), &env);
         // Only cells for tests may have short days.
-        let days = Days::new((config.blueprint.name == "dev").then(|| settings.clone()));
+        let days = Days::new(config.blueprint.is_dev().then(|| settings.clone()));
         let cell = cell.with_settings(settings, days).with_key(&config.cell_key);
         let jobs = bulkhead_cell_jobs::runner(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;

@@ -61,6 +61,7 @@ impl Node {
                 voters: 3,
                 lists_all_extents: true,
                 disks_min: 1,
+                scheme: None,
                 cell: "c1".parse().expect("a label"),
                 node: NodeId(1),
                 az: "az-a".parse().expect("a label"),

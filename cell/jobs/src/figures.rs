@@ -3,9 +3,9 @@
 use crate::redundancy::Redundancy;
 pub use crate::redundancy::RepairOutlook;
 use bulkhead_cell_chunks::{Emptied, Freed, Topology};
-use bulkhead_model::{Timestamp, api::cell::QueueSurvey};
+use bulkhead_model::{Timestamp, api::cell::QueueSurvey, erasure::Scheme};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Progress of all jobs.

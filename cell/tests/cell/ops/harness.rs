@@ -30,6 +30,8 @@ use bulkhead_model::{
         control_plane::{ClaimBucket, Claimed},
         error::ApiError,
     },
+    blueprint::Redundancy,
+    erasure::Erasure,
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
 use bulkhead_service::{
@@ -108,12 +110,12 @@ impl TestCell {
 
     /// The same with `nodes` nodes, spread over the AZs in turn.
     pub async fn start_of(nodes: u64) -> Self {
-        Self::begin(nodes, NEWEST, EXTENT_BYTES, real_disk).await
+        Self::begin(nodes, NEWEST, EXTENT_BYTES, None, real_disk).await
     }
 
     /// A cell of three nodes, whose last reads no format above `format`, as an older build.
     pub async fn start_with_older_node(format: u8) -> Self {
-        Self::begin(3, format, EXTENT_BYTES, real_disk).await
+        Self::begin(3, format, EXTENT_BYTES, None, real_disk).await
     }
 
     /// A cell of three nodes. `disk` returns the disk for the chunks of each node.
@@ -122,16 +124,23 @@ impl TestCell {
     }
 
     pub async fn start_with_extents(extent_bytes: u64, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::begin(3, NEWEST, extent_bytes, disk).await
+        Self::begin(3, NEWEST, extent_bytes, None, disk).await
+    }
+
+    /// A cell with one node for each shard, and small chunks.
+    pub async fn start_coded(erasure: Erasure) -> Self {
+        Self::begin(erasure.scheme.total() as u64, NEWEST, 2 << 20, Some(erasure), real_disk).await
     }
 
     async fn begin(
         count: u64,
         format: u8,
         extent_bytes: u64,
+        erasure: Option<Erasure>,
         disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
     ) -> Self {
         let mut blueprint = Blueprint::parse(BLUEPRINT).expect("the dev blueprint is valid");
+        blueprint.redundancy = erasure.map_or(blueprint.redundancy, Redundancy::Erasure);
         blueprint.sizes.extent_bytes = extent_bytes;
         blueprint.sizes.chunk_bytes = blueprint.sizes.chunk_bytes.min(extent_bytes as u32 / 4);
         let env = Env::system();
@@ -249,7 +258,8 @@ impl TestNode {
             peer_token: Some(token.clone()),
             wire: Default::default(),
         };
-        let machine = Arc::new(Reading { index: Index::new(blueprint.capacity.clone()), format });
+        let index = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+        let machine = Arc::new(Reading { index, format });
         let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store(node, sizes);
         let remote = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
