@@ -21,6 +21,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::coding::{BYTES_PER_SECOND_BUSY, CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
 use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
+use bulkhead_service::fail_point::FailPoint;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
@@ -148,6 +149,7 @@ impl Coder {
             }
         }
         if !complete.is_empty() {
+            FailPoint::ShardsStored.pass();
             // If the commit fails, these blobs come first again. Otherwise uncounted shards would accumulate.
             let next = self.next.take();
             commit(&self.cx, CodingCommand::MarkCoded(complete)).await?;
@@ -207,6 +209,8 @@ impl Coder {
             sleep_until(slot).await;
         }
         let coded = chunks.code(wanted, self.scheme, Class::Background, env.clock.now() + CHUNK_TIMEOUT).await;
-        coded.map_err(|error| Stop::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))
+        coded.map_err(|error| Stop::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
+        FailPoint::ChunkCoded.pass();
+        Ok(())
     }
 }
