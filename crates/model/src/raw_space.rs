@@ -27,6 +27,14 @@ pub struct RawUsage {
     pub garbage_raw: u64,
 }
 
+impl RawUsage {
+    /// The usage once coding and garbage collection have finished.
+    pub fn settled(self) -> Self {
+        let shards_only = self.waiting + self.coded + self.shards_only;
+        Self { replicated: self.replicated, shards_only, ..Self::default() }
+    }
+}
+
 /// The kinds of writes, in the order in which they are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteKind {

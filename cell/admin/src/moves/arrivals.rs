@@ -25,6 +25,7 @@ pub struct Arrival {
     /// Set if the chunks must be re-encrypted.
     pub recipher: Option<Arc<Recipher>>,
     blobs: Vec<Expected>,
+    bytes: u64,
     touched: Instant,
 }
 
@@ -40,7 +41,8 @@ struct Expected {
 impl Arrival {
     pub fn new(command: Command, wanted: &[(Blob, BlobId)], leases: Vec<BlobLease>, now: Instant) -> Self {
         let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
-        Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), touched: now }
+        let bytes = wanted.iter().map(|(blob, _)| blob.len).sum();
+        Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), bytes, touched: now }
     }
 }
 
@@ -83,6 +85,11 @@ impl Arrivals {
                 Err(MoveError::BadChunk("the length of a chunk does not match its blob"))
             }
         })
+    }
+
+    /// The total length of the blobs that an import brings.
+    pub fn bytes(&self, account: AccountId, number: u64) -> Result<u64, MoveError> {
+        self.with(account, number, |arrival| Ok(arrival.bytes))
     }
 
     /// Notes that a chunk is durable.

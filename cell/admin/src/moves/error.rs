@@ -42,6 +42,11 @@ pub enum MoveError {
     DiskFull,
     #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::bytes(*len))]
     CodingBehind { len: u64 },
+    #[error(
+        "three copies of {} do not fit, even after all other data is coded; free space in this cell or use another",
+        bulkhead_model::text::bytes(*len)
+    )]
+    NoRawSpace { len: u64 },
     #[error("an index read was aborted: {0}")]
     Aborted(#[from] BlockingError),
     #[error("cannot decrypt the object's chunks")]
@@ -92,6 +97,7 @@ impl From<MoveError> for Failure {
             | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
+            | MoveError::NoRawSpace { .. }
             | MoveError::CodingBehind { .. }
             | MoveError::Aborted(_)
             | MoveError::Read(_)

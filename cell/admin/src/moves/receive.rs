@@ -78,14 +78,17 @@ impl Moves {
     }
 
     pub(super) fn check_room_for(&self, wanted: &[(Blob, BlobId)]) -> Result<(), MoveError> {
-        self.check_room(wanted.iter().map(|(blob, _)| blob.len).sum())
+        self.check_room(WriteKind::Transfer, wanted.iter().map(|(blob, _)| blob.len).sum())
     }
 
     /// In a coded cell, a transfer waits for the coder before it would slow down the cell's tenants.
-    pub(super) fn check_room(&self, len: u64) -> Result<(), MoveError> {
-        match self.cell.check_raw_room(WriteKind::Transfer, len) {
-            Err(OpError::Overloaded(Reason::CodingBehind)) => Err(MoveError::CodingBehind { len }),
-            checked => Ok(checked?),
+    pub(super) fn check_room(&self, kind: WriteKind, len: u64) -> Result<(), MoveError> {
+        match (self.cell.check_raw_room(kind, len), self.cell.raw_budget) {
+            (Err(OpError::Overloaded(Reason::CodingBehind)), Some(budget)) => {
+                let will_fit = budget.admits(self.cell.index.local().raw_usage()?.settled(), kind, len);
+                Err(if will_fit { MoveError::CodingBehind { len } } else { MoveError::NoRawSpace { len } })
+            }
+            (checked, _) => Ok(checked?),
         }
     }
 
@@ -137,6 +140,8 @@ impl Moves {
         if !chunk.is_whole() {
             return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
         }
+        // Other writes may have taken the space since the import began.
+        self.check_room(WriteKind::InProgress, self.arrivals.bytes(account, import)?)?;
         let bytes = match recipher {
             Some(recipher) => self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await??,
             None => chunk.bytes,

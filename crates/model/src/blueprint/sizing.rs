@@ -163,7 +163,14 @@ impl Blueprint {
         let (puts, gets) = (self.capacity.puts_per_second, self.capacity.gets_per_second);
         let object_bytes = self.capacity.bytes_per_second / (puts + gets).max(1);
         // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
-        self.node_share(object_bytes * puts.max((puts + gets) / 2))
+        let copies = object_bytes * puts.max((puts + gets) / 2);
+        // An AZ also receives two thirds of its new shards, and the shards that it lacks for its half of the GETs.
+        let coded = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
+        let shards = coded.map_or(0, |erasure| {
+            let (data, own) = (erasure.scheme.data() as u64, erasure.scheme.per_az() as u64);
+            object_bytes / data * (puts * own * 2 / 3 + gets * (data - own) / 2)
+        });
+        self.node_share(copies + shards)
     }
 
     /// The rate of one disk that seeks once for each chunk or shard.
