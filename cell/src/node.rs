@@ -344,6 +344,7 @@ fn maintenance(config: &Config, cell: &NodeContext, figures: &Arc<Figures>, purg
         scrub_file: config.file.data.join("scrub.json"),
         census,
         purges: purges.clone(),
+        raw_budget: cell.raw_budget,
         capacity: config.blueprint.capacity.clone(),
     }
 }

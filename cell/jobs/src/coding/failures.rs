@@ -37,7 +37,7 @@ impl Failures {
         self.0.len() as u64
     }
 
-    /// Whether new blobs must wait. Each would leave an incomplete set of shards, and together they could fill the disks.
+    /// Whether new blobs must wait. Each would leave an incomplete set of shards, which could fill the disks.
     pub fn is_stalled(&self) -> bool {
         self.0.values().filter(|failure| failure.is_unstored).count() >= UNSTORED_BLOBS_MAX
     }
