@@ -471,9 +471,19 @@ impl Boot {
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
         bulkhead_cell_jobs::coding::start(&cx, node, &blueprint, &runner);
         let scrub_file = self.dir.join(SCRUB_FILE);
-        let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
-        Jobs { cx, node, days: Days::default(), scrub: SCRUB, scrub_file, census: CENSUS, purges, capacity }
-            .start(&runner);
+        let (purges, capacity, raw_budget) = (Purges::default(), blueprint.capacity.clone(), blueprint.raw_budget());
+        Jobs {
+            cx,
+            node,
+            days: Days::default(),
+            scrub: SCRUB,
+            scrub_file,
+            census: CENSUS,
+            purges,
+            capacity,
+            raw_budget,
+        }
+        .start(&runner);
         runner.start(RewritePacks::new(cell.clone(), PACK_PASSES));
         Ok(Parts { cell, replica, router, figures, s3 })
     }

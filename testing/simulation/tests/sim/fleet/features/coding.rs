@@ -1,4 +1,4 @@
-//! The first cell is erasure-coded, so transfers, backups and rewinds read shards, and cross between both kinds of cell.
+//! The first cell is erasure-coded, so transfers and backups read shards and cross between both kinds of cell.
 
 use super::{Action, Actor, Feature, Rule, disks::has_damage, outages::outage};
 use crate::{
