@@ -105,6 +105,8 @@ pub const LIFECYCLE_LOOK: Duration = Duration::from_secs(60);
 pub const LIFECYCLE_LEADER_WAIT: Duration = Duration::from_secs(15 * 60);
 /// Due versions of such a page: as many as one command deletes.
 pub const EXPIRED_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
+/// A page also ends once its transitions rewrite this many bytes of records. One object can have ten thousand parts.
+pub const TRANSITIONED_BYTES_PER_PAGE: usize = 256 << 10;
 /// Timeout for one command of a pass.
 pub const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a command of a pass is tried.

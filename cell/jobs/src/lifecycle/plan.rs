@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     transition::{Age, DueTransition},
     version::VersionId,
 };
-use bulkhead_cell_limits::{EXPIRED_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE};
+use bulkhead_cell_limits::{EXPIRED_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
 use bulkhead_model::Timestamp;
 use bulkhead_replica::{Reader, StoreError};
 
@@ -29,6 +29,8 @@ pub struct Page<P> {
     /// Versions, markers and uploads to delete, each with the index of its rule in the configuration.
     pub due: Vec<(Expired, usize)>,
     pub transitions: Vec<DueTransition>,
+    /// The size of the records that the transitions rewrite.
+    record_bytes: usize,
     /// How many versions, markers or uploads each rule selects, due or not.
     pub examined: Vec<u64>,
     /// `None` at the end of the bucket.
@@ -49,11 +51,23 @@ struct Candidate<'c> {
     version: VersionId,
     class: StorageClass,
     age: Age,
+    record_bytes: usize,
 }
 
 impl<P> Page<P> {
     fn new(rules: &Rules<'_>) -> Self {
-        Self { due: Vec::new(), transitions: Vec::new(), examined: vec![0; rules.lifecycle.rules.len()], next: None }
+        Self {
+            due: Vec::new(),
+            transitions: Vec::new(),
+            record_bytes: 0,
+            examined: vec![0; rules.lifecycle.rules.len()],
+            next: None,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.due.len().max(self.transitions.len()) >= EXPIRED_PER_PAGE
+            || self.record_bytes >= TRANSITIONED_BYTES_PER_PAGE
     }
 
     /// Counts something whose earliest expiry is `expiry`, and adds it if that has come.
@@ -68,7 +82,7 @@ impl<P> Page<P> {
 
     /// Adds the coldest transition that is due for a version. The rule of `expiry` has counted the version already.
     fn add_transition(&mut self, rules: &Rules<'_>, candidate: &Candidate<'_>, expiry: Option<(Timestamp, &Rule)>) {
-        let Candidate { subject, version, class, age } = *candidate;
+        let Candidate { subject, version, class, age, record_bytes } = *candidate;
         let scheduled = rules.lifecycle.transitions(&subject, class).into_iter().filter_map(|(rule, transition)| {
             Some((transition.schedule.due(age, rules.day)? <= rules.now, transition.class, rule))
         });
@@ -78,6 +92,7 @@ impl<P> Page<P> {
             self.examined[rule] += 1;
         }
         if is_due {
+            self.record_bytes += record_bytes;
             let is_current = matches!(age, Age::Current { .. });
             self.transitions.push(DueTransition { key: subject.key.to_owned(), version, is_current, class, rule });
         }
@@ -95,7 +110,7 @@ pub fn versions<R: Reader>(
     let mut walk = Histories::new(reader, bucket, from)?;
     let (mut page, mut last, mut rows) = (Page::new(rules), after.cloned(), 0);
     while let Some((key, is_newest, stored)) = walk.entry() {
-        if rows == LIFECYCLE_ROWS_PER_PAGE || page.due.len().max(page.transitions.len()) >= EXPIRED_PER_PAGE {
+        if rows == LIFECYCLE_ROWS_PER_PAGE || page.is_full() {
             page.next = last;
             break;
         }
@@ -137,7 +152,7 @@ fn current(page: &mut Page<Position>, rules: &Rules<'_>, key: &str, value: &[u8]
     let version = format::version_of(value, &head)?.id;
     page.add(rules, expiry, || Expired::Current { key: key.to_owned(), version });
     let (class, age) = (format::class_of(value)?, Age::Current { written: head.modified });
-    page.add_transition(rules, &Candidate { subject, version, class, age }, expiry);
+    page.add_transition(rules, &Candidate { subject, version, class, age, record_bytes: value.len() }, expiry);
     Ok(version)
 }
 
@@ -160,9 +175,10 @@ fn noncurrent(
     let newer_objects = object.as_ref().map(|_| newer.noncurrent);
     let expiry = rules.lifecycle.noncurrent_expiry(&subject, newer_objects, newer.version.written(), rules.day);
     page.add(rules, expiry, || Expired::Noncurrent { key: key.to_owned(), version });
-    if let Some(object) = &object {
+    if let (Some(object), Stored::Old(_, value)) = (&object, stored) {
+        let (class, record_bytes) = (object.headers.class(), value.len());
         let age = Age::Noncurrent { replaced: newer.version.written(), newer: newer.noncurrent };
-        page.add_transition(rules, &Candidate { subject, version, class: object.headers.class(), age }, expiry);
+        page.add_transition(rules, &Candidate { subject, version, class, age, record_bytes }, expiry);
     }
     Ok(())
 }
