@@ -7,8 +7,11 @@ use crate::{
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_ROUND;
 use bulkhead_service::env::Clock;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
+
+/// The longest pause after a census that could not determine the margin of every blocked shard.
+const UNCERTAIN_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(crate) struct Enqueuer {
     chunks: ChunkStore,
@@ -16,11 +19,13 @@ pub(crate) struct Enqueuer {
     clock: Clock,
     /// Blocked shards are not surveyed before this time, so that a hung node does not delay every part of the census.
     next_survey: Instant,
+    /// The chunk of a blocked shard may be lost without having been queued.
+    is_uncertain: bool,
 }
 
 impl Enqueuer {
     pub fn new(chunks: ChunkStore, figures: Arc<Figures>, clock: Clock) -> Self {
-        Self { next_survey: clock.now(), chunks, figures, clock }
+        Self { next_survey: clock.now(), is_uncertain: false, chunks, figures, clock }
     }
 
     /// Queues missing copies and shards. A shard for which this node has no disk is only counted, unless its chunk is
@@ -34,6 +39,8 @@ impl Enqueuer {
             self.next_survey = self.clock.now() + REPAIR_ROUND;
         }
         for (position, shard) in blocked.into_iter().enumerate() {
+            self.is_uncertain |=
+                margins.get(position).is_none_or(|margin| margin.spare.is_none() && !margin.is_certain);
             if margins.get(position) == Some(&Margin::UNREADABLE) {
                 self.chunks.lacks_here(shard);
             } else {
@@ -54,6 +61,11 @@ impl Enqueuer {
             }
         }
         unqueued
+    }
+
+    /// Ends a census, and returns the pause before the next one.
+    pub fn finish(&mut self, interval: Duration) -> Duration {
+        if std::mem::take(&mut self.is_uncertain) { interval.min(UNCERTAIN_INTERVAL) } else { interval }
     }
 
     /// Asks the nodes for the margin of each chunk. Empty if the nodes are not known.

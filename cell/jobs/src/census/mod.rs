@@ -97,7 +97,8 @@ impl Job for Census {
         let mut redundancy = self.cx.figures.redundancy.lock();
         (redundancy.queued, redundancy.unqueued) = (Some(running.losses), None);
         redundancy.blocked = redundancy.blocked_so_far;
-        self.due = self.cx.env.clock.now() + self.interval + self.cx.env.rng.jitter(self.interval / 8);
+        let interval = self.enqueuer.finish(self.interval);
+        self.due = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
         Ok(CENSUS_LOOK)
     }
 

@@ -19,7 +19,8 @@ use bulkhead_cell_index::bytes::Bytes;
 use bulkhead_cell_limits::{REPAIR_BUSY_ROUND_COPIES, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, SURVEY_TIMEOUT};
 use bulkhead_model::settings::REPAIR_RATE;
 use bulkhead_service::limits::JOB_RETRY_MAX;
-use plan::{Need, need};
+pub(crate) use plan::{Need, need};
+pub(crate) use round::writable_disks;
 use round::{Round, Tally};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
@@ -101,7 +102,7 @@ impl Repair {
         let Context { chunks, tenants, settings, .. } = &self.0;
         let setting = settings.number(&REPAIR_RATE, None);
         if class == Class::Background && tenants.saturate_node() {
-            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * round::writable_disks(chunks) as u64);
+            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disks(chunks) as u64);
         }
         setting
     }

@@ -48,6 +48,8 @@ pub struct Round<'a> {
     unreachable: Mutex<BTreeSet<NodeId>>,
     /// Other nodes that had no disk for a shard. They are offered no more shards in this round.
     without_disk: Mutex<BTreeSet<NodeId>>,
+    /// Lost coded chunks that were tried again in this round.
+    retried: Mutex<BTreeSet<ChunkId>>,
     tally: Mutex<Tally>,
 }
 
@@ -59,8 +61,8 @@ pub fn writable_disks(chunks: &ChunkStore) -> usize {
 impl<'a> Round<'a> {
     pub fn new(chunks: &'a ChunkStore, figures: &'a Figures, clock: &'a Clock, ceiling: Ceiling<'a>) -> Self {
         let throttle = Mutex::new(Throttle::new(clock.now()));
-        let (unreachable, without_disk, tally) = Default::default();
-        Self { chunks, figures, clock, ceiling, throttle, unreachable, without_disk, tally }
+        let (unreachable, without_disk, retried, tally) = Default::default();
+        Self { chunks, figures, clock, ceiling, throttle, unreachable, without_disk, retried, tally }
     }
 
     /// Makes copies, the most endangered first, until all are made or [`REPAIR_ROUND`] has passed.
@@ -130,8 +132,15 @@ impl<'a> Round<'a> {
             return;
         }
         let wanted = task.wanted;
-        let class = if task.spare > Some(0) { Class::Background } else { Class::Urgent };
-        if !self.chunks.repairs().is_lost(wanted.chunk) {
+        let is_lost = self.chunks.repairs().is_lost(wanted.chunk);
+        // Looking for a lost copy reads nothing, but each attempt at a lost coded chunk reads its remaining shards.
+        let is_costly_retry = is_lost && task.is_coded();
+        if is_costly_retry && !self.retried.lock().insert(wanted.chunk) {
+            self.tally.lock().lost += task.ids.len();
+            return;
+        }
+        let class = if task.spare > Some(0) || is_costly_retry { Class::Background } else { Class::Urgent };
+        if !is_lost || is_costly_retry {
             // The ceiling applies to the bytes read, which for any number of shards is the length of their chunk.
             let (now, pause) = (self.clock.now(), at_rate(wanted.len.into(), (self.ceiling)(class)));
             let slot = self.throttle.lock().slot(now, pause);
