@@ -173,7 +173,8 @@ class Fleet:
         # With a cell endpoint, creating the first account points these at a node of its cell.
         self.s3_address, self.endpoint_node = f"127.0.0.1:{self.port}", None
 
-    def up(self, values, *options):
+    def write_blueprint(self, stem, values):
+        """Writes a blueprint with the `values` of `@blueprint`, and returns its directory."""
         values = dict(values)
         text, blueprints = BLUEPRINT.with_stem(values.pop("base", "dev")).read_text(), Path(self.dir, "blueprints")
         # Each node preallocates an extent. At the usual size, a few fleets can fill the disk.
@@ -184,8 +185,12 @@ class Fleet:
                 continue
             text, found = re.subn(rf"^{name} = .*$", f"{name} = {json.dumps(value)}", text, flags=re.MULTILINE)
             assert found == 1, f"the blueprint has {found} keys named {name}"
-        blueprints.mkdir()
-        (blueprints / "dev.toml").write_text(text)
+        blueprints.mkdir(exist_ok=True)
+        (blueprints / f"{stem}.toml").write_text(text)
+        return blueprints
+
+    def up(self, values, *options):
+        blueprints = self.write_blueprint("dev", values)
         self.run("dev", "up", "--uncertified", "--port", self.port, "--blueprints", blueprints, *options)
 
     def down(self):

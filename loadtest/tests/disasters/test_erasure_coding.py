@@ -14,7 +14,8 @@ from test_shared_transfers import Objects, data, place
 WAIT = ("--wait", DEADLINE_SECONDS)
 MIB = 1 << 20
 SIZES = {"chunk_bytes": MIB, "extent_bytes": 4 * MIB}
-coded = blueprint(base="dev-coded", name="dev", after_seconds=1, grace_seconds=10, gets_per_second=100_000, **SIZES)
+CODED = {"base": "dev-coded", "after_seconds": 1, "grace_seconds": 10, "gets_per_second": 100_000} | SIZES
+coded = blueprint(name="dev", **CODED)
 
 
 class Cell:
@@ -185,4 +186,18 @@ def test_coded_objects_and_packs_survive_a_move_a_failover_and_a_restore(fleet):
     fleet.purge(account)
     wait("the purge", lambda: not fleet.json("account", "moves")["copies"] and not fleet.json("account", "standby"))
     fleet.run("backup", "restore", account.id, *WAIT)
+    objects.check()
+
+
+@blueprint(extent_bytes=16 * MIB)
+def test_a_replicated_cell_is_drained_into_a_coded_one(fleet):
+    account = fleet.account("a")
+    objects = Objects(account)
+    stored = fill(objects)
+    fleet.write_blueprint("dev-coded", CODED)
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev-coded")
+    fleet.run("cell", "close", account.other_cell())
+    fleet.run("cell", "drain", account.cell(), *WAIT)
+    assert account.cell() == "c3"
+    Cell(fleet, "c3").wait_for_shards_only(stored)
     objects.check()
