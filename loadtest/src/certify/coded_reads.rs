@@ -36,7 +36,7 @@ pub async fn run(run: &Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let (usage, capacity) = (subject.leader().await?.admin.status().await?.usage, &blueprint.capacity);
     // The sample needs room for both its copies and its shards.
     let room = (capacity.bytes.saturating_sub(usage.bytes) / size).min(capacity.objects.saturating_sub(usage.objects));
-    let count = (sample_bytes(blueprint, &run.timetable) / size).max(OBJECTS_MIN).min(room / 4).max(1);
+    let count = (sample_bytes(blueprint, &run.timetable) / size).max(OBJECTS_MIN).min(room / 8).max(1);
     let before = subject.bytes_with_shards().await?;
     let objects = LargeObjects::write(subject, count, size).await?;
     objects.code(subject, before).await?;
