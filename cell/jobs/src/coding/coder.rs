@@ -3,9 +3,9 @@
 //! Invariant: a blob is recorded as coded only after every shard of every chunk was stored durably and read back.
 
 use super::{
-    commit,
+    Scan, commit,
     failures::{Failure, Failures},
-    page, plan, ready,
+    plan, ready,
 };
 use crate::{
     Context, IndexError, Job, Progress,
@@ -16,7 +16,7 @@ use crate::{
 use bulkhead_cell_chunks::{ChunkId, Topology, erasure::CodeError, pace::Class};
 use bulkhead_cell_index::{
     bytes::Bytes,
-    coding::{CodingCommand, Position, Queue},
+    coding::{CodingCommand, Queue},
     record::{BlobId, Segment},
 };
 use bulkhead_cell_limits::coding::{BYTES_PER_SECOND_BUSY, CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
@@ -47,8 +47,7 @@ pub struct Coder {
     node: NodeId,
     scheme: Scheme,
     budget: RawBudget,
-    /// Where the current pass over the queue continues.
-    next: Option<Position>,
+    waiting: Scan,
     failures: Failures,
     throttle: Mutex<Throttle>,
     doing: &'static str,
@@ -82,7 +81,7 @@ impl Job for Coder {
             }
             return Ok(Duration::ZERO);
         }
-        outcome.map(|()| if self.next.is_some() { Duration::ZERO } else { INTERVAL })
+        outcome.map(|()| if self.waiting.next.is_some() { Duration::ZERO } else { INTERVAL })
     }
 
     fn progress(&self) -> Progress {
@@ -94,18 +93,30 @@ impl Job for Coder {
 impl Coder {
     pub fn new(cx: Context, node: NodeId, scheme: Scheme, budget: RawBudget) -> Self {
         let (throttle, failures) = (Mutex::new(Throttle::new(cx.env.clock.now())), Failures::default());
-        Self { cx, node, scheme, budget, next: None, failures, throttle, doing: "", coded_bytes: 0 }
+        Self {
+            cx,
+            node,
+            scheme,
+            budget,
+            waiting: Scan::new(Queue::Waiting),
+            failures,
+            throttle,
+            doing: "",
+            coded_bytes: 0,
+        }
     }
 
     fn retries(&self) -> Result<Vec<Segment>, IndexError> {
         let due = self.failures.due(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
-        Ok(plan::batch(&entries, Timestamp(0), &self.budget, self.cx.index.local().raw_usage()?, |_| true).blobs)
+        let mut usage = self.cx.index.local().raw_usage()?;
+        // The budget admits any length while nothing is coded. Only the leader may rely on that.
+        usage.coded += u64::from(!self.cx.index.replica().is_leader());
+        Ok(plan::batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
-        let from = self.next.take().unwrap_or_else(Queue::start);
-        let usage = self.cx.index.local().raw_usage()?;
+        let usage = self.failures.add_shards_to(self.cx.index.local().raw_usage()?, self.scheme);
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
         let is_shared = plan::has_space_for_all(&self.budget, usage, nodes.len());
@@ -115,16 +126,16 @@ impl Coder {
             (!is_shared && !self.cx.index.replica().is_leader(), "only the leader codes while raw space is short"),
         ];
         if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            self.doing = reason;
+            (self.doing, self.waiting.next) = (reason, None);
             return Ok(Vec::new());
         }
-        let entries = page(&self.cx, Queue::Waiting, from).await?;
+        let entries = self.waiting.page(&self.cx).await?;
         // The time of an idle index advances only once a tick.
         let now = self.cx.index.local().time()?.max(self.cx.env.clock.wall());
         let batch = plan::batch(&entries, now, &self.budget, usage, |blob| {
             self.failures.get(blob).is_none() && (!is_shared || plan::assignee(blob, &nodes) == Some(self.node))
         });
-        self.next = batch.next;
+        self.waiting.next = batch.next;
         self.doing =
             if batch.lacks_space { "waiting for copies to be freed" } else { "coding blobs as they become due" };
         Ok(batch.blobs)
@@ -151,9 +162,9 @@ impl Coder {
         if !complete.is_empty() {
             FailPoint::ShardsStored.pass();
             // If the commit fails, these blobs come first again. Otherwise uncounted shards would accumulate.
-            let next = self.next.take();
+            let next = self.waiting.next.take();
             commit(&self.cx, CodingCommand::MarkCoded(complete)).await?;
-            self.next = next;
+            self.waiting.next = next;
             self.coded_bytes += bytes;
             metrics::counter!("bulkhead_coding_coded_bytes_total").increment(bytes);
             // The next batch is planned from this node's own state, which must include this one.
@@ -198,8 +209,10 @@ impl Coder {
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), Stop> {
         let Context { index, chunks, tenants, settings, env, grace, .. } = &self.cx;
         let pace = settings.choice(&CODING, None, None);
-        let wanted = match Bytes::new(index.local(), *grace).and_then(|bytes| need(&bytes, chunk)) {
-            Ok(Need::Copy(wanted)) if pace != "paused" => wanted,
+        let state = Bytes::new(index.local(), *grace)
+            .and_then(|bytes| Ok((need(&bytes, chunk)?, bytes.coding(chunk.blob.into())?)));
+        let wanted = match state {
+            Ok((Need::Copy(wanted), None)) if pace != "paused" => wanted,
             Ok(_) => return Err(Stop::Cancelled),
             Err(error) => return Err(Stop::Failed(IndexError::from(error).into())),
         };

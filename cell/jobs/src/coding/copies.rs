@@ -3,7 +3,7 @@
 //! Invariant: the leader drops the copies of a blob only after the grace period, and only if every node then reports
 //! that it has its shards. A node that misses the decision frees its copies in its next [census](crate::census).
 
-use super::{commit, next_page, page, ready};
+use super::{Scan, commit, next_page, page, ready};
 use crate::{Context, IndexError, Job, Progress, garbage::chunks_of, survey::Survey};
 use bulkhead_cell_chunks::{ChunkId, Topology, repairs::MissingChunk};
 use bulkhead_cell_index::{
@@ -22,8 +22,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 pub struct Copies {
     cx: Context,
     scheme: Scheme,
-    /// Where the leader's current pass over the coded blobs continues.
-    next: Option<Position>,
+    coded: Scan,
+    dropped: Scan,
     /// This node has freed the copies of all earlier entries.
     freed_to: Position,
     freed: u64,
@@ -43,7 +43,7 @@ impl Job for Copies {
             has_more |= self.drop_copies(&topology).await?;
             has_more |= self.dequeue().await?;
         } else {
-            (self.next, self.incomplete) = (None, 0);
+            (self.coded.next, self.incomplete) = (None, 0);
         }
         Ok(if has_more { Duration::ZERO } else { INTERVAL })
     }
@@ -55,7 +55,8 @@ impl Job for Copies {
 
 impl Copies {
     pub fn new(cx: Context, scheme: Scheme) -> Self {
-        Self { cx, scheme, next: None, freed_to: Queue::start(), freed: 0, incomplete: 0 }
+        let [coded, dropped] = [Queue::Coded, Queue::Dropped].map(Scan::new);
+        Self { cx, scheme, coded, dropped, freed_to: Queue::start(), freed: 0, incomplete: 0 }
     }
 
     /// Frees this node's copies of one page of blobs. Returns whether more follow.
@@ -100,10 +101,10 @@ impl Copies {
 
     /// The next coded blobs whose grace period has passed.
     async fn next_batch(&mut self) -> Result<Vec<Segment>, IndexError> {
-        if self.next.is_none() {
+        if self.coded.next.is_none() {
             self.incomplete = 0;
         }
-        let entries = page(&self.cx, Queue::Coded, self.next.take().unwrap_or_else(Queue::start)).await?;
+        let entries = self.coded.page(&self.cx).await?;
         let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
         let (mut blobs, mut chunks) = (Vec::new(), 0);
         for &(since, segment) in &entries {
@@ -112,12 +113,12 @@ impl Copies {
             }
             chunks += chunk_count(segment.len, segment.chunk_bytes);
             if chunks > SURVEY_CHUNKS && !blobs.is_empty() {
-                self.next = Some((since, segment.blob));
+                self.coded.next = Some((since, segment.blob));
                 return Ok(blobs);
             }
             blobs.push(segment);
         }
-        self.next = next_page(&entries);
+        self.coded.next = next_page(&entries);
         Ok(blobs)
     }
 
@@ -140,9 +141,9 @@ impl Copies {
     }
 
     /// Deletes one page of entries that every running node has had time to see. Returns whether more follow.
-    async fn dequeue(&self) -> Result<bool, IndexError> {
+    async fn dequeue(&mut self) -> Result<bool, IndexError> {
         let now = self.cx.index.local().time()?;
-        let entries = page(&self.cx, Queue::Dropped, Queue::start()).await?;
+        let entries = self.dropped.page(&self.cx).await?;
         let mut old: Vec<_> = entries.into_iter().map(|(since, segment)| (since, segment.blob)).collect();
         old.retain(|(since, _)| since.plus(GARBAGE_LINGER) <= now);
         let has_more = old.len() == PAGE_ENTRIES;

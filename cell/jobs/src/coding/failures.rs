@@ -2,6 +2,7 @@
 
 use bulkhead_cell_index::record::{BlobId, Segment};
 use bulkhead_cell_limits::coding::{FAILURES_MAX, UNSTORED_BLOBS_MAX};
+use bulkhead_model::{erasure::Scheme, raw_space::RawUsage};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -42,6 +43,21 @@ impl Failures {
         self.0.values().filter(|failure| failure.is_unstored).count() >= UNSTORED_BLOBS_MAX
     }
 
+    /// Adds an estimate of the shards that these blobs have left, which the index does not count.
+    pub fn add_shards_to(&self, mut usage: RawUsage, scheme: Scheme) -> RawUsage {
+        for Failure { segment, chunk, is_unstored, .. } in self.0.values() {
+            let len = segment.len.min(u64::from(chunk + 1) * u64::from(segment.chunk_bytes));
+            if *is_unstored {
+                usage.waiting = usage.waiting.saturating_sub(len);
+                usage.coded += len;
+            } else {
+                // An unreadable blob may never be coded, so it must not occupy the space reserved for the coder.
+                usage.garbage_raw += scheme.raw_bytes(len);
+            }
+        }
+        usage
+    }
+
     /// The blobs to retry, starting with the one that has waited longest.
     pub fn due(&self, now: Instant) -> Vec<Segment> {
         let mut due: Vec<_> = self.0.values().filter(|failure| failure.retry_at <= now).collect();
@@ -65,6 +81,7 @@ mod tests {
             failures.note(Failure { segment, chunk: 0, is_unstored, retry_at });
         }
         assert!(failures.is_stalled());
+        assert_eq!(failures.add_shards_to(RawUsage::default(), Scheme::default()).coded, UNSTORED_BLOBS_MAX as u64);
         assert_eq!(failures.due(retry_at).len(), FAILURES_MAX + UNSTORED_BLOBS_MAX);
         failures.forget((FAILURES_MAX as u128 * 2).into());
         assert!(!failures.is_stalled());

@@ -59,6 +59,31 @@ async fn page(cx: &Context, queue: Queue, from: Position) -> Result<Vec<Entry>, 
     Ok(blocking(&cx.env.tasks, move || queue.page(view.reader(), from, PAGE_ENTRIES)).await?)
 }
 
+/// Reads a queue in repeated passes.
+struct Scan {
+    queue: Queue,
+    /// No entry is or will be earlier. Passes begin here, to skip the tombstones of deleted entries.
+    head: Timestamp,
+    /// Where the current pass continues. The caller sets this after each page.
+    next: Option<Position>,
+}
+
+impl Scan {
+    fn new(queue: Queue) -> Self {
+        Self { queue, head: Timestamp(0), next: None }
+    }
+
+    async fn page(&mut self, cx: &Context) -> Result<Vec<Entry>, IndexError> {
+        if let Some(next) = self.next.take() {
+            return page(cx, self.queue, next).await;
+        }
+        let now = cx.index.local().time()?;
+        let entries = page(cx, self.queue, (self.head, 0.into())).await?;
+        self.head = entries.first().map_or(now, |(time, _)| now.min(*time));
+        Ok(entries)
+    }
+}
+
 /// Where the next page begins, or `None` if this one is the last.
 fn next_page(entries: &[Entry]) -> Option<Position> {
     let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
