@@ -49,7 +49,7 @@ pub struct Compacted {
 pub enum Outcome {
     /// No extent is worth compacting.
     Nothing,
-    /// The open extent was mostly dead and is sealed now.
+    /// An open extent was mostly dead and is sealed now.
     Sealed(ExtentId),
     /// The budget ended. The next call continues.
     Partly(ExtentId),
@@ -89,6 +89,8 @@ enum Step {
 fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> Step {
     let mostly_dead =
         |usage: &Usage| usage.corrupt == 0 && u128::from(usage.live) * 100 < u128::from(usage.used) * live_percent;
+    // Only a disk with shards has two. Its last copies are all freed, and no more may follow to reach the fraction.
+    let has_two_open = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
     let mut worth: Option<(u128, ExtentId)> = None;
     let mut open = None;
     for (id, usage) in usages.iter().filter(|(_, usage)| mostly_dead(usage)) {
@@ -98,6 +100,7 @@ fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> 
                 worth = Some(worth.map_or((live, *id), |best| best.min((live, *id))));
             }
             ExtentState::Open if usage.dead() >= extent_bytes / OPEN_EXTENT_DEAD_FRACTION => open = Some(*id),
+            ExtentState::Open if has_two_open && usage.live == 0 => open = Some(*id),
             ExtentState::Open | ExtentState::Kept => {}
         }
     }

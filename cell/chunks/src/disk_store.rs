@@ -150,6 +150,8 @@ impl DiskStore {
             behind: Vec::new(),
             behind_since: None,
             open: None,
+            parked: None,
+            writes_shards: false,
             numbers: Arc::clone(&self.numbers),
             had_burst: false,
         };
@@ -193,7 +195,7 @@ impl DiskStore {
         timeout_at(deadline, self.parts.health.while_in_service(write)).await.map_err(|_| NodeError::Deadline)??
     }
 
-    /// Seals the extent if it is the open one.
+    /// Seals the extent if it is open.
     pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), NodeError> {
         self.ask_writer(|done| Message::Seal(extent, done)).await
     }
@@ -324,7 +326,7 @@ impl DiskStore {
         self.outage().map_or_else(|| self.parts.health.state(), |outage| DiskState::Failed { last: outage.to_string() })
     }
 
-    /// Writes what is queued, seals the open extent, and ends the writer. Later puts fail with [`NodeError::Stopping`].
+    /// Writes what is queued, seals the open extents, and ends the writer. Later puts fail with [`NodeError::Stopping`].
     pub(super) async fn shutdown(&self) {
         drop(self.receiver.lock().take());
         // An error means that the writer has ended already.

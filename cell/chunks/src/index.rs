@@ -1,6 +1,6 @@
 //! The chunk index: where each chunk lies, and how much of each extent is live. Kept in memory only, and rebuilt from the extents at open.
 //!
-//! - It has durable records only. Of several records of one chunk the last one written counts.
+//! - It has durable records only. Of several records of one chunk only one counts.
 //! - One lock guards it, held only for a lookup or a bounded batch. A lookup returns the extent with the location, so that a reader can
 //!   finish even if the extent is removed meanwhile.
 //! - A damaged record is remembered until another replaces it or the chunk is freed. Its extent is kept until then, since a later read may

@@ -71,8 +71,8 @@ pub(super) fn recover(
     Ok(found)
 }
 
-/// Puts an extent from the trash back in use. That its records were garbage is forgotten. Chunks that were moved are read at their new
-/// places, which are in younger extents.
+/// Puts an extent from the trash back in use. That its records were garbage is forgotten.
+/// Chunks that were moved then have two records: see [`add`].
 fn take_back(disk: &dyn Disk, id: ExtentId, names: &[String], found: &mut Recovered) -> bool {
     if names.binary_search(&id.to_string()).is_ok() {
         tracing::error!(extent = %id, "an extent exists both in use and in trash: the one in trash is left alone");
@@ -170,7 +170,8 @@ fn seal(extent: &Extent, scanned: &Scanned) -> ExtentState {
     }
 }
 
-/// Of two records of a chunk the younger counts if it is intact. A damaged one is a copy that compaction never switched to.
+/// Of two records of a chunk, the one in the younger extent counts if it is intact. That is the later record, unless a
+/// nearly full disk shared an older open extent. Both have the same bytes, so compaction then only repeats a move.
 fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &mut Recovered) {
     let id = held.extent.id;
     index.add_extent(held);

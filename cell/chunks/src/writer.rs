@@ -7,6 +7,8 @@
 //! - An error of a write or a sync fails the batch and ends the extent: the next batch goes to another. A sync is never repeated.
 //! - No extent is created that would use the disk's reserve. Extents are preallocated, so an open one does not run out of space.
 //! - Only compaction may use a part of the reserve. An extent created there accepts no other chunks until the disk has room again.
+//! - Shards and whole copies have an open extent each, because the copies of coded chunks are freed much sooner. They
+//!   share one while the disk has no room for another, so the reserve needs only one extent.
 
 use crate::{
     NodeError,
@@ -61,11 +63,11 @@ pub enum Stored {
 
 pub enum Message {
     Write(WriteRequest),
-    /// Write what came before, then seal this extent if it is the open one.
+    /// Write what came before, then seal this extent if it is open.
     Seal(ExtentId, oneshot::Sender<()>),
     /// Write what came before, then prefill a part of a spare. The answer says whether there was one.
     Prefill(oneshot::Sender<bool>),
-    /// Write what came before, seal the open extent, and end.
+    /// Write what came before, seal the open extents, and end.
     Stop,
 }
 
@@ -87,13 +89,17 @@ pub struct Writer {
     /// Chunks of compaction taken from the queue, and since when the first of them waits.
     pub behind: Vec<WriteRequest>,
     pub behind_since: Option<Instant>,
+    /// The extent for the kind of record that is being written: shards if `writes_shards`, or else whole copies.
     pub open: Option<OpenExtent>,
+    /// The open extent for the other kind.
+    pub parked: Option<OpenExtent>,
+    pub writes_shards: bool,
     pub(super) numbers: Arc<ExtentNumbers>,
     /// Tenants have filled an extent quickly, and no spare was made for the next such burst yet.
     pub had_burst: bool,
 }
 
-/// The extent that is written to.
+/// An extent that is written to.
 pub struct OpenExtent {
     extent: Arc<Extent>,
     /// Size of the file.
@@ -123,6 +129,10 @@ impl Record {
     fn is_moved(&self) -> bool {
         self.job.moved_from.is_some()
     }
+
+    fn is_shard(&self) -> bool {
+        self.head.id.as_shard().is_some()
+    }
 }
 
 impl Writer {
@@ -134,7 +144,7 @@ impl Writer {
             }
         }
         self.queue.close();
-        self.seal();
+        self.seal_where(|_| true);
     }
 
     /// Processes what is queued, from `first` on. Returns whether to go on.
@@ -149,9 +159,7 @@ impl Writer {
         }
         match command {
             Some(Message::Seal(extent, done)) => {
-                if self.open.as_ref().is_some_and(|open| open.extent.id == extent) {
-                    self.seal();
-                }
+                self.seal_where(|open| open.extent.id == extent);
                 if done.send(()).is_err() {
                     tracing::debug!(%extent, "the caller that asked to seal the extent has left");
                 }
@@ -180,7 +188,7 @@ impl Writer {
             }
         }
         self.queue.close();
-        self.seal();
+        self.seal_where(|_| true);
     }
 
     /// Takes what is queued, up to the size of a batch or to a message that is not a write. Puts compaction's chunks into `behind`.
@@ -203,12 +211,15 @@ impl Writer {
     fn commit(&mut self, mut jobs: Vec<WriteRequest>) {
         while !jobs.is_empty() {
             let (records, repeated) = self.admit(jobs);
-            self.store(records);
+            let (shards, copies) = records.into_iter().partition(Record::is_shard);
+            self.store(copies);
+            self.store(shards);
             jobs = repeated;
         }
     }
 
-    /// Writes records to as many extents as they need. Either all come from compaction or none, since only compaction may use the reserve.
+    /// Writes records of one kind to as many extents as they need. Either all come from compaction or none, since only
+    /// compaction may use the reserve.
     fn store(&mut self, mut records: Vec<Record>) {
         while let Some(first) = records.first() {
             if let Err(error) = self.make_room(first) {
@@ -250,10 +261,14 @@ impl Writer {
 
     /// Makes sure that the open extent has room for the record. An empty one always has.
     fn make_room(&mut self, record: &Record) -> Result<(), NodeError> {
-        let needed = record_bytes(record.head.len);
-        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, needed)) {
-            self.had_burst |= !record.is_moved() && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
-            self.seal();
+        if self.writes_shards != record.is_shard() {
+            self.switch_kind();
+        }
+        self.seal_if_full(record);
+        let may_share = self.open.is_none() && self.parked.is_some();
+        if may_share && self.disk.free_bytes().is_ok_and(|free| self.needs_reserve(free)) {
+            self.open = self.parked.take();
+            self.seal_if_full(record);
         }
         if self.open.is_none() {
             self.open = Some(self.begin(record)?);
@@ -271,6 +286,24 @@ impl Writer {
         }
     }
 
+    fn switch_kind(&mut self) {
+        std::mem::swap(&mut self.open, &mut self.parked);
+        self.writes_shards = !self.writes_shards;
+    }
+
+    fn seal_if_full(&mut self, record: &Record) {
+        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, record_bytes(record.head.len))) {
+            let is_from_tenant = !record.is_moved() && !record.is_shard();
+            self.had_burst |= is_from_tenant && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
+            self.seal();
+        }
+    }
+
+    /// Whether a new extent would use the reserve of a disk with `free` bytes.
+    fn needs_reserve(&self, free: u64) -> bool {
+        free < self.extent_bytes.saturating_add(self.reserve_bytes)
+    }
+
     fn begin(&mut self, first: &Record) -> Result<OpenExtent, NodeError> {
         self.health.writable()?;
         let begun = self.try_begin(first);
@@ -282,7 +315,7 @@ impl Writer {
 
     fn try_begin(&mut self, first: &Record) -> io::Result<OpenExtent> {
         let free = self.disk.free_bytes()?;
-        let reserved = free < self.extent_bytes.saturating_add(self.reserve_bytes);
+        let reserved = self.needs_reserve(free);
         self.health.set_full(reserved);
         let len = match (reserved, first.is_moved()) {
             (false, _) => self.extent_bytes,
@@ -293,7 +326,9 @@ impl Writer {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let id = self.numbers.next();
-        let (spare, nonce) = (self.spares.take(), self.rng.u64());
+        // Spares make syncs faster, so they are left to the writes that tenants wait for.
+        let spare = if first.is_shard() { None } else { self.spares.take() };
+        let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
         Ok(OpenExtent { extent, len, tail: PAGE_BYTES, entries: Vec::new(), reserved, begun: self.clock.now() })
@@ -346,6 +381,16 @@ impl Writer {
         self.open = Some(open);
         for (record, entry) in records.into_iter().zip(&entries) {
             answer(record.job, Ok(Stored::At(Location::new(id, entry))));
+        }
+    }
+
+    /// Seals the chosen open extents of both kinds.
+    fn seal_where(&mut self, is_chosen: impl Fn(&OpenExtent) -> bool) {
+        for _ in 0..2 {
+            if self.open.as_ref().is_some_and(&is_chosen) {
+                self.seal();
+            }
+            self.switch_kind();
         }
     }
 

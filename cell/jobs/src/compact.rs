@@ -8,10 +8,7 @@ use super::{
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{Budget, ChunkId, DiskStore, Emptied, Inspect, Outcome, pace::Class};
-use bulkhead_cell_index::{
-    bytes::{Bytes, Verdict},
-    coding,
-};
+use bulkhead_cell_index::bytes::{Bytes, Verdict};
 use bulkhead_cell_limits::{
     COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT,
     COMPACTION_STEP_BYTES, INSPECTION_TIMEOUT, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TIGHT_FREE_PERCENT,
@@ -73,15 +70,6 @@ struct DiskCompaction {
 }
 
 impl DiskCompaction {
-    /// Freed copies leave gaps between the shards of an extent, and no later deletion may ever widen them.
-    fn is_idle_after_coding(&self) -> Result<bool, String> {
-        if self.cx.figures.scheme.get().is_none() || self.cx.tenants.use_node() {
-            return Ok(false);
-        }
-        let usage = coding::usage(self.cx.index.local().reader()).map_err(|error| error.to_string())?;
-        Ok(usage.shards_only.objects > 0 && usage.coded.objects == 0)
-    }
-
     /// Returns the pause before the next step.
     async fn prefill(&self) -> Duration {
         let (store, tenants) = (self.cx.chunks.local(), &self.cx.tenants);
@@ -124,8 +112,7 @@ impl DiskJob for DiskCompaction {
         let pace = settings.choice(&COMPACTION, None, None);
         let free_percent = free_percent(&self.disk);
         let (bytes_per_second, class) = speed(pace, tenants.saturate_node(), free_percent);
-        let is_thorough = free_percent < TIGHT_FREE_PERCENT || self.is_idle_after_coding()?;
-        let live_percent = if is_thorough { TIGHT_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT };
+        let live_percent = if free_percent < TIGHT_FREE_PERCENT { TIGHT_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT };
         let budget = Budget { bytes: COMPACTION_STEP_BYTES, bytes_per_second };
         let done = self.disk.compact_with(budget, class, live_percent).await;
         for chunk in &done.damaged {

@@ -55,6 +55,8 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Messa
         behind: Vec::new(),
         behind_since: None,
         open: None,
+        parked: None,
+        writes_shards: false,
         numbers: Arc::default(),
         had_burst: false,
     }

@@ -12,6 +12,7 @@ mod model;
 mod real;
 mod replication;
 mod shard_disks;
+mod shard_extents;
 mod spares;
 mod throughput;
 

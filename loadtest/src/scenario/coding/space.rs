@@ -37,10 +37,13 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow:
     }
     let used = space.allocated - space.unwritten;
     let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::bytes);
-    anyhow::ensure!(used >= stored, "found only {total} of extent files for {live} of records");
-    println!("       extent files take {total}, of which {live} are live and {unwritten} are preallocated");
-    let ratio = used as f64 / stored as f64;
-    targets.check(ratio <= RAW_RATIO_MAX, format!("space: {ratio:.3} bytes per stored byte (target {RAW_RATIO_MAX})"));
+    anyhow::ensure!(used >= space.live.max(stored), "found only {total} of extent files for {live} of records");
+    println!("       extent files take {total}, of which {live} are live and {unwritten} are ready for new data");
+    let [ratio, gross] = [used, space.allocated].map(|bytes| bytes as f64 / stored as f64);
+    let result = format!(
+        "space: {ratio:.3} bytes per stored byte (target {RAW_RATIO_MAX}); {gross:.3} with spares and preallocation"
+    );
+    targets.check(ratio <= RAW_RATIO_MAX, result);
     Ok(())
 }
 
