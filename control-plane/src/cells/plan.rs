@@ -2,7 +2,7 @@
 
 use super::rules::disks::Copies;
 use crate::cell_client::{CellError, Cells};
-use bulkhead_model::{CellId, api::control_plane::CellNode};
+use bulkhead_model::{CellId, api::control_plane::CellNode, erasure::Scheme};
 use futures::future::join_all;
 
 /// One report for each node, including those that do not answer.
@@ -19,6 +19,8 @@ pub async fn copies(cells: &Cells, cell: &CellId, nodes: &[CellNode]) -> Result<
         let is_repairing = storage.as_ref().is_none_or(|storage| storage.redundancy.is_some());
         let status = status.ok().filter(|status| status.ready);
         let shard_disks = storage.as_ref().filter(|_| status.is_some()).and_then(|storage| storage.shard_disks);
+        let coding = storage.as_ref().and_then(|storage| storage.coding.as_ref());
+        let scheme = coding.and_then(|coding| Scheme::ALL.into_iter().find(|scheme| scheme.name() == coding.scheme));
         Copies {
             node: node.node,
             az: node.az.clone(),
@@ -27,6 +29,7 @@ pub async fn copies(cells: &Cells, cell: &CellId, nodes: &[CellNode]) -> Result<
             disks: storage.map(|storage| storage.disks),
             is_settled: shard_disks.is_some_and(|disks| disks.settled),
             disks_short: shard_disks.map_or(0, |disks| disks.needed.saturating_sub(disks.writable) as usize),
+            scheme,
         }
     });
     Ok(reports.collect())

@@ -15,7 +15,7 @@ use crate::{
         },
     },
 };
-use bulkhead_model::{CellId, NodeId, api::cell::Member, erasure::Erasure};
+use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};
 use bulkhead_service::jobs::Job;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -77,11 +77,14 @@ async fn cell_needing_shards(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]
         if !host.record.running().any(|node| node.cell == *id && is_ready(host, &node.name())) {
             continue;
         }
-        let erasure = cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()).unwrap_or_else(|error| {
-            tracing::warn!(cell = %id, %error, "cannot read the blueprint; assuming that the cell is coded");
-            Some(Erasure::default())
-        });
-        let Some(Erasure { scheme, .. }) = erasure else { continue };
+        let scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
+            Ok(None) => continue,
+            Ok(Some(erasure)) => Some(erasure.scheme),
+            Err(error) => {
+                tracing::warn!(cell = %id, %error, "cannot read the blueprint; asking the nodes for the scheme");
+                None
+            }
+        };
         match copies(&cx.cells, id, &cell.nodes).await {
             Ok(all) if can_spare_az(scheme, &host.record.az, &all) => continue,
             Ok(_) => {}

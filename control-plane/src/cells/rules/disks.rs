@@ -19,6 +19,8 @@ pub struct Copies {
     pub disks_short: usize,
     /// The node lacks nothing except the shards for which it has no disk.
     pub is_settled: bool,
+    /// `None` if the node reports no erasure coding.
+    pub scheme: Option<Scheme>,
 }
 
 impl Copies {
@@ -43,8 +45,10 @@ pub fn is_within_margin(scheme: Scheme, all: &[Copies]) -> bool {
         && is_decodable(scheme, all.iter().map(|node| (&node.az, node.gap())))
 }
 
-/// Whether coded chunks stay readable while the nodes of an AZ are stopped.
-pub fn can_spare_az(scheme: Scheme, az: &Az, all: &[Copies]) -> bool {
+/// Whether coded chunks stay readable while the nodes of an AZ are stopped. If the caller does not know the scheme,
+/// the one that the nodes report applies.
+pub fn can_spare_az(scheme: Option<Scheme>, az: &Az, all: &[Copies]) -> bool {
+    let Some(scheme) = scheme.or_else(|| all.iter().find_map(|node| node.scheme)) else { return true };
     is_decodable(scheme, all.iter().map(|node| (&node.az, if node.az == *az { Gap::All } else { node.gap() })))
 }
 
@@ -80,6 +84,7 @@ mod tests {
             disks: None,
             disks_short: short.unwrap_or(0),
             is_settled: short.is_some(),
+            scheme: None,
         };
         (1..).zip(disks).map(copies).collect()
     }
@@ -105,7 +110,15 @@ mod tests {
         let mut all = short_of([Some(2), Some(1), Some(0)]);
         all[1].is_settled = false;
         assert!(!is_within_margin(Scheme::FivePlusFour, &all));
-        assert!(!can_spare_az(Scheme::FivePlusFour, &all[0].az, &all));
+        assert!(!can_spare_az(Some(Scheme::FivePlusFour), &all[0].az, &all));
+    }
+
+    #[test]
+    fn without_a_blueprint_only_a_cell_that_reports_coding_delays_a_host() {
+        let mut all = short_of([Some(0), None, Some(0)]);
+        assert!(can_spare_az(None, &all[0].az, &all));
+        all[2].scheme = Some(Scheme::FivePlusFour);
+        assert!(!can_spare_az(None, &all[0].az, &all));
     }
 
     #[test]
@@ -118,7 +131,7 @@ mod tests {
             (Scheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
         ] {
             let all = short_of(disks);
-            assert_eq!(can_spare_az(scheme, &all[0].az, &all), is_allowed, "{scheme}: {disks:?}");
+            assert_eq!(can_spare_az(Some(scheme), &all[0].az, &all), is_allowed, "{scheme}: {disks:?}");
         }
     }
 
@@ -143,6 +156,7 @@ mod tests {
                     disks: None,
                     disks_short: 0,
                     is_settled: false,
+                    scheme: None,
                 }
             };
             let all: Vec<_> = (1..).zip(missing).map(copies).collect();
