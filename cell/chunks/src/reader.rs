@@ -7,6 +7,7 @@ use crate::{
     ChunkId, ReadError, contents,
     disk::{Disk as _, is_shortage},
     disk_store::Parts,
+    erasure::is_wrong_shard,
     extent::Extent,
     format::{RECORD_HEAD_BYTES, RecordHead, decode_table, head_and_table_bytes, record_bytes},
     index::{ChunkIndex, Location},
@@ -120,6 +121,9 @@ fn read_with(
         Bytes::from(read(to - from, location.offset() + (payload_at + from) as u64).map_err(reading)?)
     };
     let payload = Payload::verify(data, &crcs[blocks]).map_err(|bad| bad.to_string())?;
+    if payload.data().len() == location.len as usize && is_wrong_shard(id, payload.data()) {
+        return Err("the shard does not match its trailer".to_owned());
+    }
     let start = u32::try_from(from).map_err(|error| error.to_string())?;
     Ok(Blocks { start, payload })
 }

@@ -7,7 +7,7 @@
 //! The chunk is padded with zeros and cut into `k` consecutive pieces of equal length. Parity pieces are a Reed-Solomon
 //! code over GF(2^8) with the polynomial 0x11d. The matrix is `V[r][c] = r^c` times the inverse of its first `k` rows.
 
-use crate::ChunkId;
+use crate::{ChunkId, id::Shard};
 use bulkhead_model::erasure::Scheme;
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
@@ -103,6 +103,14 @@ impl Stripe {
 pub(super) fn majority(pieces: &[Piece]) -> Option<(u32, usize)> {
     let votes = |crc: u32| pieces.iter().filter(|piece| piece.chunk_crc == crc).count();
     pieces.iter().map(|piece| (piece.chunk_crc, votes(piece.chunk_crc))).max_by_key(|(_, votes)| *votes)
+}
+
+/// Whether `id` belongs to a shard and the trailer of `payload` does not match that id and the payload's content.
+pub(crate) fn is_wrong_shard(id: ChunkId, payload: &Bytes) -> bool {
+    let Some(Shard { chunk, scheme, number }) = id.as_shard() else { return false };
+    let trailer = payload.last_chunk::<{ TRAILER_BYTES as usize }>();
+    let len = trailer.and_then(|trailer| trailer.first_chunk::<4>()).copied().map(u32::from_le_bytes);
+    len.and_then(|len| Stripe { id: chunk, scheme, len }.open(number, payload)).is_none()
 }
 
 /// The length of each shard of a chunk, bytes.

@@ -13,8 +13,8 @@ mod write;
 mod tests;
 
 pub(crate) use cache::Reconstructions;
-pub(crate) use codec::Stripe;
 pub use codec::{DecodeError, decode, encode, encode_verified, shard_len};
+pub(crate) use codec::{Stripe, is_wrong_shard};
 pub(crate) use read::get;
 pub(crate) use reconstruct::reconstruct;
 pub use write::CodeError;

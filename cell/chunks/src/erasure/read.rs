@@ -142,16 +142,23 @@ impl Read<'_> {
         slow.map(|part| part.number).collect()
     }
 
-    /// The error is the number of a shard that could not be read.
+    /// The error is the number of a shard that could not be read, or that may be wrong.
     async fn read_parts(&self, parts: &[Part]) -> Result<Bytes, usize> {
         let began = self.shared.env.clock.now();
         let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
-        let pieces = try_join_all(reads).await?;
+        let (pieces, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
         self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(began));
-        Ok(if let [only] = pieces.as_slice() { only.clone() } else { Bytes::from(pieces.concat()) })
+        let bytes = if let [only] = pieces.as_slice() { only.clone() } else { Bytes::from(pieces.concat()) };
+        // Moves and backups copy whole chunks without decrypting them, so nothing else would notice wrong bytes.
+        if self.is_whole() && crcs[0] != Some(crc_fast::crc32_iscsi(&bytes)) {
+            metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
+            tracing::error!(chunk = %self.stripe.id, "the data shards do not match the chunk's checksum");
+            return Err(0);
+        }
+        Ok(bytes)
     }
 
-    async fn read_part(&self, part: &Part) -> Result<Bytes, usize> {
+    async fn read_part(&self, part: &Part) -> Result<(Bytes, Option<u32>), usize> {
         let (id, node) = (self.stripe.shard(part.number), part.member.node);
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
         let outcome = self.fetch(part).instrument(span).await;
@@ -165,16 +172,18 @@ impl Read<'_> {
         })
     }
 
-    /// Every read is verified by its record's id and block CRCs. A whole piece is also checked against its trailer.
-    async fn fetch(&self, part: &Part) -> Result<Bytes, ReadError> {
+    /// Every read is verified by its record's id and block CRCs. A whole piece is also checked against its trailer,
+    /// and is returned with the chunk's CRC.
+    async fn fetch(&self, part: &Part) -> Result<(Bytes, Option<u32>), ReadError> {
         let (shared, stripe, deadline) = (self.shared, self.stripe, self.deadline);
         if self.is_whole() || part.range == (0..stripe.piece_len()) {
             let piece = read_piece(shared, stripe, part.number, &part.member, Class::Foreground, deadline).await?;
-            return Ok(piece.bytes.slice(..part.range.end as usize));
+            return Ok((piece.bytes.slice(..part.range.end as usize), Some(piece.chunk_crc)));
         }
         let id = stripe.shard(part.number);
         let blocks = shared.read_from(&part.member, id, part.range.clone(), Class::Foreground, deadline).await?;
-        blocks.cut(&part.range).ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
+        let requested = blocks.cut(&part.range).map(|bytes| (bytes, None));
+        requested.ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
     }
 
     async fn reconstruct(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
@@ -189,6 +198,12 @@ impl Read<'_> {
     async fn reconstruct_whole(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
         let _memory = self.shared.reconstructions.admit(self.stripe).await;
         let outcome = super::reconstruct(self.shared, self.stripe, avoid, Class::Foreground, self.deadline).await;
+        if let Err(ChunkRepairError::Unavailable(_)) = &outcome {
+            // Repair finds out which of them are missing, and reports the chunk while it is unreadable.
+            for shard in self.stripe.id.shards(self.stripe.scheme).filter(|shard| !self.shared.local.has(*shard)) {
+                self.shared.replicas(shard).iter().for_each(|member| self.shared.lacks(shard, member.node));
+            }
+        }
         outcome.map_err(|error| match error {
             ChunkRepairError::NoSource(why) => GetError::Missing { why },
             ChunkRepairError::Unavailable(why) => GetError::Unavailable { why },

@@ -2,7 +2,7 @@
 
 use super::{CodeError, Layout, Layouts, encode};
 use crate::{
-    ChunkId, ChunkRepairError, ChunkStore, GetError, LocalStore, NodeError, PutError, ReadError, RepairRequest,
+    ChunkId, ChunkRepairError, ChunkStore, GetError, Health, LocalStore, NodeError, PutError, ReadError, RepairRequest,
     Topology,
     disk::FaultyDisk,
     pace::Class,
@@ -140,9 +140,9 @@ impl Cell {
         }
     }
 
-    /// Stores the bytes of shard `content` as shard `number`, on the node of shard `place`.
-    async fn plant(&self, content: usize, number: usize, place: usize) {
-        let payload = Payload::seal(encode(id(1), SCHEME, &bytes(1, LEN)).remove(content));
+    /// Stores shard `number` on the node of shard `place`.
+    async fn plant(&self, number: usize, place: usize) {
+        let payload = Payload::seal(encode(id(1), SCHEME, &bytes(1, LEN)).remove(number));
         let record = Chunk { id: shard(number), account: account(), payload };
         self.holder(place).put(record, deadline()).await.expect("stored");
     }
@@ -217,13 +217,42 @@ async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_under_the_wrong_id_is_not_used() {
+async fn a_wrong_shard_is_refused_and_a_stored_one_counts_as_damaged() {
     let cell = Cell::new(SHARDS_ONLY).await;
-    cell.free([0, 5, 6, 7].map(shard));
-    cell.plant(1, 0, 0).await;
+    let (holder, good) = (cell.holder(0), encode(id(1), SCHEME, &bytes(1, LEN)));
+    let mut flipped = good[0].to_vec();
+    flipped[3] ^= 1;
+    for (wrong, is_scrubbed) in [(good[1].clone(), false), (flipped.into(), true), (good[0].slice(..5), true)] {
+        let wrong = Chunk { id: shard(0), account: account(), payload: Payload::seal(wrong) };
+        cell.free([shard(0)]);
+        assert!(matches!(holder.put(wrong.clone(), deadline()).await, Err(NodeError::Protocol(_))));
+        holder.first().store(wrong, None, deadline()).await.expect("stored");
+        if is_scrubbed {
+            assert!(matches!(holder.verify(shard(0), deadline()).await, Ok(Health::Damaged { .. })));
+        } else {
+            assert_eq!(cell.read(0..LEN).await, Ok(()));
+            assert_eq!(cell.store.repairs().list()[0].chunk, shard(0));
+        }
+        assert!(!holder.has(shard(0)));
+        assert_eq!(cell.rebuild(&[0]).await, Ok(vec![true]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_read_leaves_out_a_data_shard_that_was_coded_from_other_bytes() {
+    let cell = Cell::new(SHARDS_ONLY).await;
+    cell.free([shard(2)]);
+    let payload = Payload::seal(encode(id(1), SCHEME, &bytes(2, LEN)).remove(2));
+    cell.holder(2).put(Chunk { id: shard(2), account: account(), payload }, deadline()).await.expect("stored");
     assert_eq!(cell.read(0..LEN).await, Ok(()));
-    cell.free([shard(8)]);
-    assert!(cell.read(0..LEN).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_reaches_too_few_shards_reports_the_chunk_to_repair() {
+    let cell = Cell::new(SHARDS_ONLY).await;
+    (0..5).for_each(|number| cell.world.nodes.remove(cell.node_of(number)));
+    assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
+    assert!(!cell.store.repairs().is_empty() && !cell.store.repairs().is_lost(id(1)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,7 +284,7 @@ async fn a_node_whose_index_is_behind_still_reads_a_coded_chunk() {
 async fn a_coded_chunk_is_lost_only_if_too_few_shards_exist_for_certain() {
     let cell = Cell::new(SHARDS_ONLY).await;
     cell.free((0..5).map(shard));
-    cell.plant(0, 0, 3).await;
+    cell.plant(0, 3).await;
     assert_eq!(cell.read(0..LEN).await, Ok(()), "another node of the AZ has a shard");
     cell.free([shard(0)]);
     cell.world.nodes.remove(cell.node_of(0));

@@ -6,7 +6,10 @@
 //! Shards are spread by free space alone. A chunk needs room on several disks, so the disks should fill up together.
 
 use super::{DiskSet, LocalStore};
-use crate::{ChunkId, DiskStore, NodeError, format::encode_table, pace::Class, payload::Chunk, pending::PendingWrite};
+use crate::{
+    ChunkId, DiskStore, NodeError, erasure::is_wrong_shard, format::encode_table, pace::Class, payload::Chunk,
+    pending::PendingWrite,
+};
 use bulkhead_cell_limits::{DISK_WEIGHT_RATIO_MAX, INDEX_DISK_HEADROOM_BYTES};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -27,6 +30,10 @@ impl LocalStore {
     pub async fn put_as(&self, class: Class, chunk: Chunk, deadline: Instant) -> Result<(), NodeError> {
         if bulkhead_service::faults::injected().drops() {
             return Ok(());
+        }
+        if is_wrong_shard(chunk.id, chunk.payload.data()) {
+            metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
+            return Err(NodeError::Protocol("a shard that does not match its trailer".to_owned()));
         }
         let (mut tried, mut failure) = (Vec::new(), None);
         while let Some((disk, pending)) = self.set.assign(&chunk, &tried)? {

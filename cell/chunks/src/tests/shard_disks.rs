@@ -1,13 +1,17 @@
 //! A node keeps the shards of a chunk on different disks. Time is simulated.
 
 use super::{
-    ROOM, chunk,
+    ROOM, bytes, chunk,
     compaction::{Names, compact_all},
     deadline,
     disks::{LEN, Machine, until},
     id,
 };
-use crate::{ChunkId, Health, LocalStore, NodeError, payload::Chunk};
+use crate::{
+    ChunkId, Health, LocalStore, NodeError,
+    erasure::encode,
+    payload::{Chunk, Payload},
+};
 use bulkhead_model::{api::cell::ShardDisks, erasure::Scheme};
 use futures::future::try_join_all;
 use std::path::Path;
@@ -16,8 +20,16 @@ fn shard(blob: u64, number: usize) -> ChunkId {
     id(blob).shard(Scheme::FivePlusFour, number)
 }
 
+/// A valid copy or shard of at least [`LEN`] bytes.
+fn record(id: ChunkId) -> Chunk {
+    let copy = Chunk { id, ..chunk(0, LEN) };
+    let Some(shard) = id.as_shard() else { return copy };
+    let mut shards = encode(shard.chunk, shard.scheme, &bytes(0, LEN * shard.scheme.data() as u32));
+    Chunk { payload: Payload::seal(shards.swap_remove(shard.number)), ..copy }
+}
+
 async fn put(store: &LocalStore, id: ChunkId) -> Result<(), NodeError> {
-    store.put(Chunk { id, ..chunk(id.index.into(), LEN) }, deadline()).await
+    store.put(record(id), deadline()).await
 }
 
 /// The number of the chunk's shards on each disk, whether or not they count.
@@ -91,8 +103,7 @@ async fn a_duplicate_displaces_another_shard_only_if_it_is_needed_and_then_start
     let (first, second) = (shard(0, 0), shard(0, 3));
     let store = with_shared_disk(first, second).await;
     let disks = store.disks();
-    let duplicate = Chunk { id: first, ..chunk(first.index.into(), LEN) };
-    disks[1].store(duplicate, None, deadline()).await.expect("stored");
+    disks[1].store(record(first), None, deadline()).await.expect("stored");
     assert!(store.has(first) && store.has(second));
 
     let (index, losses) = (&disks[1].parts.index, store.losses());

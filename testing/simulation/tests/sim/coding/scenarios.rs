@@ -181,8 +181,8 @@ fn losses(world: &mut World) -> Result<(), String> {
     world.read_object(&object)
 }
 
-/// Leaves just enough shards, of which one has valid block checksums but wrong bytes. The chunk store is read directly,
-/// because decryption would reject a wrong chunk and hide the bug.
+/// Offers a shard that contradicts its trailer. Then leaves just enough shards, of which one was coded from other
+/// bytes. The chunk store is read directly, because decryption would reject a wrong chunk and hide the bug.
 fn wrong_shard(world: &mut World) -> Result<(), String> {
     let object = fully_coded(world)?;
     let chunk = object.chunks[0];
@@ -193,7 +193,11 @@ fn wrong_shard(world: &mut World) -> Result<(), String> {
     let parity = chunk.shard(SCHEME, SCHEME.data());
     let holder = world.holder(parity)?;
     let removed = [0, 6, 7, 8].map(|number| chunk.shard(SCHEME, number));
-    overwrite(world, holder, parity, wrong.into())?;
+    let refusal = overwrite(world, holder, parity, wrong.into());
+    require(refusal.is_err_and(|why| why.contains("trailer")), "a shard that contradicts its trailer was accepted")?;
+    let mut other = original.to_vec();
+    other[100] ^= 1;
+    overwrite(world, holder, parity, erasure::encode(chunk, SCHEME, &other).swap_remove(SCHEME.data()))?;
     for node in world.running_nodes(CELLS[0]) {
         node.chunks.local().free(&removed);
     }
