@@ -19,6 +19,31 @@ tests:
               summary: Several nodes of cell c1 have disks out of service
               runbook: docs/operators/runbooks.md#disk-failed
 
+  - name: erasure coding
+    interval: 1m
+    input_series:
+      - { series: 'bulkhead_coding_overdue_seconds{cell="c1", node="1"}', values: 21000+60x40 }
+      - { series: 'bulkhead_coding_overdue_seconds{cell="c2", node="1"}', values: 21000+60x40 }
+      - { series: 'bulkhead_coding_overdue_seconds{cell="c2", node="2"}', values: 0x40 }
+      - { series: 'bulkhead_chunk_shards_invalid_total{cell="c1", node="1"}', values: _x25 1x15 }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: BulkheadCodingBehind, exp_alerts: [] }
+      - { eval_time: 20m, alertname: BulkheadShardsInvalid, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: BulkheadCodingBehind
+        exp_alerts:
+          - exp_labels: { cell: c1, severity: ticket }
+            exp_annotations:
+              summary: Erasure coding in cell c1 is more than six hours behind
+              runbook: docs/operators/runbooks.md#coding-behind
+      - eval_time: 30m
+        alertname: BulkheadShardsInvalid
+        exp_alerts:
+          - exp_labels: { cell: c1, severity: ticket }
+            exp_annotations:
+              summary: Cell c1 rejected invalid shards
+              runbook: docs/operators/runbooks.md#chunks-damaged
+
   - name: problems of the control plane's list
     interval: 30s
     input_series:

@@ -77,6 +77,26 @@ groups:
           summary: "Node {{ $labels.cell }}-{{ $labels.node }} read damaged chunks"
           runbook: "docs/operators/runbooks.md#chunks-damaged"
 
+      - alert: BulkheadShardsInvalid
+        expr: |
+          sum by (cell) (
+            (bulkhead_chunk_shards_invalid_total unless bulkhead_chunk_shards_invalid_total offset 1h)
+            or increase(bulkhead_chunk_shards_invalid_total[1h])
+          ) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "Cell {{ $labels.cell }} rejected invalid shards"
+          runbook: "docs/operators/runbooks.md#chunks-damaged"
+
+      # Every node reports the whole cell. The minimum ignores a node whose index is behind.
+      - alert: BulkheadCodingBehind
+        expr: min by (cell) (bulkhead_coding_overdue_seconds) > 6 * 3600
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Erasure coding in cell {{ $labels.cell }} is more than six hours behind"
+          runbook: "docs/operators/runbooks.md#coding-behind"
+
   # Error budget burn rates, measured by probes. At a rate of 1, a budget lasts exactly 28 days. `outcome` is `failed` or `slow`.
   - name: bulkhead-budgets
     rules:

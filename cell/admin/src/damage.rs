@@ -5,24 +5,42 @@ use super::{
     Admin,
     error::AdminError,
     moves::damage::{
-        holders::Holder,
+        holders::{Holder, Search},
         names::{self, Owner},
     },
 };
 use axum::{Json, extract::State};
+use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::view::IndexView;
 use bulkhead_cell_limits::moves::LOST_CHUNKS_LISTED;
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_moves::damage::LostChunk;
+use std::sync::Arc;
 
 pub(super) async fn list(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    let (mut lost, cell) = (admin.chunks.repairs().lost(), admin.identity.cell.clone());
+    with_objects(&admin, admin.chunks.repairs().lost(), Arc::clone(&admin.moves.holders)).await
+}
+
+/// `GET /admin/v1/unavailable-chunks`: the same for chunks that cannot be read until a disk or node returns.
+pub(super) async fn list_unavailable(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+    let repairs = admin.chunks.repairs();
+    // The node's scan follows one set of chunks at a time, and lost chunks take precedence.
+    let search = if repairs.lost().is_empty() { Arc::clone(&admin.moves.holders) } else { Arc::default() };
+    let chunks = repairs.unavailable().into_iter().map(|chunk| (chunk, false)).collect();
+    with_objects(&admin, chunks, search).await
+}
+
+async fn with_objects(
+    admin: &Admin,
+    mut lost: Vec<(ChunkId, bool)>,
+    search: Arc<Search>,
+) -> Result<Json<Vec<LostChunk>>, AdminError> {
     if lost.is_empty() {
         return Ok(Json(Vec::new()));
     }
     // Chunks that have not been searched for come first, so that each gets its turn.
     lost.sort_by_key(|(_, is_unrecoverable)| *is_unrecoverable);
-    let search = admin.moves.holders.clone();
+    let cell = admin.identity.cell.clone();
     let describe = move |view: &IndexView| {
         let mut owned = Vec::new();
         for (chunk, is_unrecoverable) in lost {

@@ -181,6 +181,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/disks", post(disks::add))
         .route("/admin/v1/disks/replace", post(disks::replace))
         .route(bulkhead_moves::damage::LOST_CHUNKS_PATH, get(damage::list))
+        .route(bulkhead_moves::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))
         .route("/admin/v1/load", get(load::show))
         .route("/admin/v1/jobs", get(jobs::list))
         .route("/admin/v1/changes", post(changes::find))

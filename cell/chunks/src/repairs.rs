@@ -6,7 +6,7 @@ use crate::ChunkId;
 use bulkhead_cell_limits::REPAIRS_QUEUED_MAX;
 use bulkhead_model::{NodeId, erasure::Scheme};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A copy that a node should have and lacks, or has damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +30,7 @@ struct Waiting {
     elsewhere: BTreeMap<MissingChunk, bool>,
     /// Chunks of queued copies that no node has, each with whether it is unrecoverable: no other cell and no backup has it either.
     lost: BTreeMap<ChunkId, bool>,
+    unavailable: BTreeSet<ChunkId>,
     dropped_here: u64,
 }
 
@@ -152,6 +153,16 @@ impl Repairs {
     /// All lost chunks, each with whether it is unrecoverable.
     pub fn lost(&self) -> Vec<(ChunkId, bool)> {
         self.waiting.lock().lost.iter().map(|(chunk, is_unrecoverable)| (*chunk, *is_unrecoverable)).collect()
+    }
+
+    /// Chunks that cannot be read until a disk or node returns. They are not known to be lost.
+    pub fn unavailable(&self) -> BTreeSet<ChunkId> {
+        self.waiting.lock().unavailable.clone()
+    }
+
+    /// Replaces the [unavailable](Self::unavailable) chunks after a round of repair.
+    pub fn set_unavailable(&self, chunks: impl IntoIterator<Item = ChunkId>) {
+        self.waiting.lock().unavailable = chunks.into_iter().map(ChunkId::whole).collect();
     }
 
     /// Whether the queue is empty.

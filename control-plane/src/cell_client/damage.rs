@@ -6,7 +6,7 @@ use bulkhead_model::{
     CellId,
     api::control_plane::{CellNode, DamagedObject},
 };
-use bulkhead_moves::damage::{LOST_CHUNKS_PATH, LostChunk};
+use bulkhead_moves::damage::{LOST_CHUNKS_PATH, LostChunk, UNAVAILABLE_CHUNKS_PATH};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 
@@ -33,6 +33,12 @@ impl Cells {
         cells.retain(|(_, record)| cell::runs(&record.state) && !cell::is_being_stamped(&record.state));
         let answers = join_all(cells.iter().map(|(id, record)| self.lost_chunks(id, &record.nodes))).await;
         Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// The objects that cannot be read until a disk or node of the cell returns, according to the nodes that answer.
+    pub async fn unavailable_objects(&self, id: &CellId, nodes: &[CellNode]) -> Result<Vec<DamagedObject>, CellError> {
+        let answers = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        Ok(damaged_objects(answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten().collect()))
     }
 }
 

@@ -243,10 +243,19 @@ async fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool, no
     }
     rules::mark_voters(id, &cx.watch.roles(id), &mut found);
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
-        let lost = cx.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
-        rules::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);
+        name_unreadable_objects(cx, id, record, &mut found).await;
     }
     found
+}
+
+/// If the nodes cannot be asked, their counts of unreadable chunks remain in the report.
+async fn name_unreadable_objects(cx: &Context, id: &CellId, record: &Cell, found: &mut Vec<Found>) {
+    let lost = cx.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
+    let unavailable = match cx.provisioner.blueprint(id, record).map(|blueprint| blueprint.erasure()) {
+        Ok(None) => Vec::new(),
+        Ok(Some(_)) | Err(_) => cx.cells.unavailable_objects(id, &record.nodes).await.unwrap_or_default(),
+    };
+    rules::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &unavailable, found);
 }
 
 /// Adds since when each problem lasts, and puts the worst first.

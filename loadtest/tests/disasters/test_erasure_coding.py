@@ -124,7 +124,10 @@ def test_coded_data_survives_four_lost_disks_or_an_az_and_a_disk(fleet):
     fleet.backup_target()
     fleet.run("backup", "start", account.id, *WAIT)
     away = Path(fleet.backups).rename(fleet.backups + ".away")
-    cell.replace_disks(cell.destroy_disks(2, 2, 1), "--lost")
+    lost = cell.destroy_disks(2, 2, 1)
+    wait("the names", lambda: all(f"data/{key}" in fleet.run("health", check=False).output for key in bodies))
+    assert damaged(fleet) == [], "the disks may still return"
+    cell.replace_disks(lost, "--lost")
     wait("the damaged objects", lambda: {key for _, key, _ in damaged(fleet)} == set(bodies))
     wait("health", lambda: any(f"data/{key}" in fleet.run("health", check=False).output for key in bodies))
     assert all(is_unreadable(account, key) for key in bodies)

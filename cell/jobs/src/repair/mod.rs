@@ -45,6 +45,7 @@ impl Job for Repair {
         let waiting = self.0.chunks.repairs().list();
         if waiting.is_empty() || self.0.chunks.topology().is_none() {
             self.0.figures.without_source(0);
+            self.0.chunks.repairs().set_unavailable([]);
             return Ok(REPAIR_INTERVAL);
         }
         let missing = self.needed(waiting).await?;

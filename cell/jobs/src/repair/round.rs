@@ -73,8 +73,10 @@ impl<'a> Round<'a> {
         let Plan { mut tasks, settled, waiting } = plan(missing, &survey, &topology);
         let repairs = self.chunks.repairs();
         settled.iter().for_each(|copy| self.chunks.settle(copy));
-        // Lost chunks are tried again, since a disk may come back, but after those that can be saved.
-        tasks.sort_by_cached_key(|task| repairs.is_lost(task.wanted.chunk));
+        let unavailable = self.still_unavailable(&tasks);
+        // Unreadable chunks are tried again, since a disk may come back, but after those that can be saved.
+        tasks.sort_by_cached_key(|task| (repairs.is_lost(task.wanted.chunk), unavailable.contains(&task.wanted.chunk)));
+        self.tally.lock().unavailable = unavailable;
         self.publish(&tasks);
         let has_no_source = |task: &&Task| task.spare.is_none() && task.to.node == self.chunks.node();
         let without_source = tasks.iter().filter(has_no_source).flat_map(|task| task.ids.iter().copied());
@@ -90,9 +92,20 @@ impl<'a> Round<'a> {
             .await;
         surplus.into_iter().filter(|chunk| !self.chunks.local().has(*chunk)).for_each(|chunk| repairs.postpone(chunk));
         let mut tally = Tally { waiting, ..self.tally.into_inner() };
-        // A node that is down is reported separately.
-        tally.unavailable.retain(|chunk| survey.margin(*chunk, &topology) == Margin::UNREADABLE);
+        tally.unavailable.retain(|chunk| {
+            let Margin { spare, is_certain } = survey.margin(*chunk, &topology);
+            // A node that is down is reported separately, but that report does not show whether enough shards remain.
+            spare.is_none() && (is_certain || chunk.as_shard().is_some()) && !repairs.is_lost(*chunk)
+        });
+        repairs.set_unavailable(tally.unavailable.iter().copied());
         tally
+    }
+
+    /// The coded chunks that an earlier round could not read, and that still have too few shards.
+    fn still_unavailable(&self, tasks: &[Task]) -> BTreeSet<ChunkId> {
+        let known = self.chunks.repairs().unavailable();
+        let short = tasks.iter().filter(|task| task.is_coded() && task.spare.is_none());
+        short.map(|task| task.wanted.chunk).filter(|chunk| known.contains(&chunk.whole())).collect()
     }
 
     fn publish(&self, tasks: &[Task]) {
@@ -155,7 +168,10 @@ impl<'a> Round<'a> {
         };
         let numbers: Vec<_> = task.ids.iter().filter_map(|id| id.as_shard()).map(|shard| shard.number).collect();
         match self.chunks.rebuild(wanted, first.scheme, &numbers, class, deadline).await {
-            Ok(stored) => task.ids.iter().zip(stored).for_each(|(id, stored)| self.count_shard(&task, *id, stored)),
+            Ok(stored) => {
+                self.tally.lock().unavailable.remove(&wanted.chunk);
+                task.ids.iter().zip(stored).for_each(|(id, stored)| self.count_shard(&task, *id, stored));
+            }
             Err(error) => task.ids.iter().for_each(|id| self.count(&task, *id, Err(error.clone()))),
         }
     }

@@ -146,3 +146,25 @@ async fn a_shard_without_a_disk_counts_as_missing_but_takes_no_room_in_the_queue
     round(&cell, 0, &figures).await;
     assert_eq!(store.repairs().lost(), [(id(0), false)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_that_needs_a_disk_that_is_out_is_unavailable_but_not_lost() {
+    let (cell, figures, mut enqueuer) = start().await;
+    let (store, local) = (&cell.stores[0], cell.stores[0].local());
+    let disks = local.disks();
+    let shard_on = |bay: usize| Some((id(0).shards(SCHEME).find(|shard| disks[bay].has(*shard))?, bay));
+    let (shard, bay) = (1..disks.len()).find_map(shard_on).expect("a disk with a shard");
+    cell.drives[0][bay].set_hung(true);
+    assert!(local.read(shard, 0..1, cell.deadline()).await.is_err());
+    cell.until(|| !disks[bay].is_in_service()).await;
+    lose(&cell, 1, 0, 3);
+    lose(&cell, 2, 0, 1);
+    enqueuer.all(&[shard], 0).await;
+    for _ in 0..2 {
+        round(&cell, 0, &figures).await;
+        assert_eq!((Vec::from_iter(store.repairs().unavailable()), store.repairs().lost()), (vec![id(0)], vec![]));
+    }
+    cell.stores[2].restore(id(0), account(), vec![7; LEN as usize].into(), cell.deadline()).await.expect("restored");
+    round(&cell, 0, &figures).await;
+    assert!(store.repairs().unavailable().is_empty());
+}

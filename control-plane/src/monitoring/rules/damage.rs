@@ -1,4 +1,4 @@
-//! Objects that are damaged on all nodes of a cell.
+//! Objects that are damaged on all nodes of a cell, or that need a disk or node that is out of service.
 
 use super::{Found, outage};
 use crate::limits::damage::DAMAGED_OBJECTS_SHOWN;
@@ -9,11 +9,12 @@ use bulkhead_model::{
 };
 
 /// Replaces the nodes' counts of lost chunks among the problems of a cell by the objects of those chunks. The counts stay if no object is known.
-pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], found: &mut Vec<Found>) {
-    if objects.is_empty() {
+pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], unavailable: &[DamagedObject], found: &mut Vec<Found>) {
+    if objects.is_empty() && unavailable.is_empty() {
         return;
     }
     found.retain(|one| one.kind != Kind::DataUnreadable);
+    found.extend(of_unavailable(cell, unavailable));
     found.extend(objects.iter().take(DAMAGED_OBJECTS_SHOWN).map(|object| {
         let (what, help) = match object.is_unrecoverable {
             true => {
@@ -35,4 +36,12 @@ pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], found: &mut Vec<Fo
         let subject = format!("cell {cell}");
         found.push(outage(Kind::DataUnreadable, &subject, what, "the objects cannot be read", "bulkhead cell damaged"));
     }
+}
+
+fn of_unavailable(cell: &CellId, objects: &[DamagedObject]) -> Vec<Found> {
+    let named = objects.iter().take(DAMAGED_OBJECTS_SHOWN).map(|object| format!("object {object}, in cell {cell}"));
+    let others = (objects.len() > DAMAGED_OBJECTS_SHOWN).then(|| format!("more objects in cell {cell}"));
+    let what = "too many disks or nodes are out of service";
+    let help = "return them to service; if a disk's data is permanently lost, run bulkhead disk replace --lost";
+    named.chain(others).map(|subject| outage(Kind::DataUnreadable, &subject, what, "reads fail", help)).collect()
 }
