@@ -309,7 +309,7 @@ fn with_journals(cell: NodeContext, config: &Config, jobs: &Runner) -> Result<No
 
 /// Coding starts first, because other jobs may read coded chunks.
 fn start_jobs(cell: &NodeContext, config: &Config, maintenance: Jobs, jobs: &Runner) {
-    coding::start(&maintenance.cx, config.file.node, &config.blueprint, jobs);
+    coding::start(&maintenance.cx, config.file.node, cell.raw_budget, jobs);
     start_jobs_of_calls(cell, config, jobs);
     maintenance.start(jobs);
 }

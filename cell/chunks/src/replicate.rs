@@ -106,6 +106,9 @@ impl ChunkStore {
         let Shared { local, third_copies, buffer_bytes, .. } = &*self.shared;
         let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
         third_copies.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
+        if let Some(budget) = blueprint.raw_budget() {
+            local.reserve_for_shards(blueprint.node_share(budget.coder_room() / 3));
+        }
         let milliseconds = blueprint.slo.get_p99_ms.min(blueprint.slo.put_p99_ms);
         if milliseconds > 0 {
             local.set_objective(Duration::from_millis(milliseconds));

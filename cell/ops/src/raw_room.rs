@@ -1,6 +1,7 @@
 //! Refuses writes for which a coded cell has no raw space.
 //!
 //! The check uses this node's index, which counts committed blobs only. An upload therefore repeats it for each chunk.
+//! Concurrent uploads can exceed the budget, until the chunk store stops them at its reserve for shards.
 
 use super::{Caller, NodeContext, OpError, context::replayed};
 use bulkhead_cell_index::command::{CapacityDimension, Refusal};
@@ -19,7 +20,8 @@ impl NodeContext {
             return Ok(());
         }
         let (used, max) = (view.cell_usage()?.bytes + budget.replication_overhead(usage), self.capacity.bytes);
-        if used.saturating_add(len) > max {
+        // An overwrite can succeed in a full cell, so it is worth retrying if its copies will fit later.
+        if used.saturating_add(len) > max && !budget.admits(usage.settled(), kind, len) {
             return Err(Refusal::CellFull { what: CapacityDimension::Bytes, used, max }.into());
         }
         Err(OpError::Overloaded(Reason::CodingBehind))

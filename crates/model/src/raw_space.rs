@@ -63,6 +63,10 @@ impl RawBudget {
         Self { largest_blob, ..self }
     }
 
+    pub fn scheme(&self) -> Scheme {
+        self.scheme
+    }
+
     /// The raw bytes that the disks must be able to hold.
     pub fn total(&self) -> u64 {
         self.limit(WriteKind::InProgress) + self.coder_room()
@@ -108,7 +112,7 @@ impl RawBudget {
     }
 
     /// Space for the shards of blobs whose copies have not been freed yet.
-    fn coder_room(&self) -> u64 {
+    pub fn coder_room(&self) -> u64 {
         (self.capacity / 100 * 3 / 2).max(self.scheme.raw_bytes(self.largest_blob))
     }
 

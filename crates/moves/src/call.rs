@@ -418,6 +418,8 @@ pub enum Failure {
 
 /// Older builds send this text when they do not know a call, so it must not change.
 const UNREADABLE: &str = "a message of the move cannot be read";
+/// Part of the permanent failure of an import that is too large for a coded cell. The existing copy remains valid.
+pub const NO_RAW_SPACE: &str = "not enough raw space";
 
 impl Failure {
     /// Whether the call or its answer could not be decoded, as when a node of an older build does not know the call.

@@ -43,7 +43,8 @@ pub enum MoveError {
     #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::bytes(*len))]
     CodingBehind { len: u64 },
     #[error(
-        "three copies of {} do not fit, even after all other data is coded; free space in this cell or use another",
+        "{} for three copies of {}, even after all other data is coded; free space in this cell or use another",
+        bulkhead_moves::call::NO_RAW_SPACE,
         bulkhead_model::text::bytes(*len)
     )]
     NoRawSpace { len: u64 },
@@ -77,7 +78,11 @@ impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Self {
         let is_permanent = match &error {
             MoveError::Message(failure) => return failure.clone(),
-            MoveError::Behind | MoveError::Secrets | MoveError::Format(_) | MoveError::NotAuthentic => true,
+            MoveError::Behind
+            | MoveError::Secrets
+            | MoveError::Format(_)
+            | MoveError::NotAuthentic
+            | MoveError::NoRawSpace { .. } => true,
             MoveError::Op(OpError::Refused(refusal)) => refusal.is_final(),
             MoveError::Op(error) => {
                 matches!(error, OpError::AccessDenied(_) | OpError::InvalidRequest(_) | OpError::Kms(_))
@@ -97,7 +102,6 @@ impl From<MoveError> for Failure {
             | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
-            | MoveError::NoRawSpace { .. }
             | MoveError::CodingBehind { .. }
             | MoveError::Aborted(_)
             | MoveError::Read(_)

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::CLOCK_AWAITED;
 use bulkhead_cell_ops::{OpError, range::chunk_id};
-use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind, refusal::Reason};
+use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind};
 use bulkhead_moves::{
     Presence,
     call::{Blob, Chunk, Receipt, Status},
@@ -84,7 +84,7 @@ impl Moves {
     /// In a coded cell, a transfer waits for the coder before it would slow down the cell's tenants.
     pub(super) fn check_room(&self, kind: WriteKind, len: u64) -> Result<(), MoveError> {
         match (self.cell.check_raw_room(kind, len), self.cell.raw_budget) {
-            (Err(OpError::Overloaded(Reason::CodingBehind)), Some(budget)) => {
+            (Err(OpError::Overloaded(_) | OpError::Refused(_)), Some(budget)) => {
                 let will_fit = budget.admits(self.cell.index.local().raw_usage()?.settled(), kind, len);
                 Err(if will_fit { MoveError::CodingBehind { len } } else { MoveError::NoRawSpace { len } })
             }

@@ -9,6 +9,7 @@ mod changes;
 mod duplicates;
 mod monitor;
 mod open;
+mod shard_reserve;
 mod shards;
 mod spread;
 mod totals;
@@ -70,6 +71,8 @@ pub(crate) struct DiskSet {
     /// Held to change `disks`, and to decide which disk gets or keeps a chunk.
     deciding: Mutex<()>,
     losses: AtomicU64,
+    /// Bytes on all disks together that whole copies must leave free for shards. 0 in a replicated cell.
+    shard_reserve: AtomicU64,
     is_stopping: AtomicBool,
 }
 

@@ -129,6 +129,7 @@ impl DiskSet {
             disks: Default::default(),
             deciding: Default::default(),
             losses: 0.into(),
+            shard_reserve: 0.into(),
             is_stopping: false.into(),
         }))
     }

@@ -12,15 +12,15 @@ impl LocalStore {
     }
 
     /// The bytes to free until the index's disk and at least one disk for chunks have their reserve. A disk whose free
-    /// space is unknown counts as having room until a write fails.
+    /// space is unknown counts as having room until a write fails. Includes the reserve for shards.
     pub fn missing_bytes(&self) -> u64 {
         let disks = self.set.disks.load();
-        let for_index = disks[0].missing_bytes();
+        let needed = disks[0].missing_bytes().max(self.set.missing_for_copies());
         if disks[0].accepts() {
-            return for_index;
+            return needed;
         }
         let for_chunks = disks.iter().filter(|disk| disk.accepts()).map(|disk| disk.missing_bytes()).min();
-        for_index.max(for_chunks.unwrap_or(0))
+        needed.max(for_chunks.unwrap_or(0))
     }
 
     /// Counts the disks that can receive shards, for a node that holds up to `needed` shards of a chunk.
@@ -51,6 +51,7 @@ impl LocalStore {
         let disks = self.disks();
         if let [only] = &disks[..]
             && only.is_in_service()
+            && self.set.missing_for_copies() == 0
         {
             return only.figures();
         }
@@ -68,7 +69,8 @@ impl LocalStore {
             total.read = max_by_key(total.read, figures.read, |latency| latency.p99);
             if let Some(free) = figures.free_bytes.filter(|_| disk.takes_writes()) {
                 let room = if missing > 0 { 0 } else { free.saturating_sub(reserve_bytes) };
-                total.free_bytes = Some(total.free_bytes.unwrap_or(reserve_bytes - missing).saturating_add(room));
+                let before = total.free_bytes.unwrap_or(reserve_bytes.saturating_sub(missing));
+                total.free_bytes = Some(before.saturating_add(room));
                 total.total_bytes =
                     total.total_bytes.into_iter().chain(figures.total_bytes).reduce(u64::saturating_add);
             }

@@ -22,19 +22,20 @@ use bulkhead_cell_index::{
     record::Segment,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::PAGE_ENTRIES};
-use bulkhead_model::{Blueprint, NodeId, Timestamp, erasure::Scheme, settings::CODING};
+use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
 use std::{collections::BTreeSet, sync::Arc};
 
 type Entry = (Timestamp, Segment);
 
 /// Lets the chunk store read coded chunks, and starts both jobs. Does nothing in a replicated cell.
 /// Call this before anything reads or repairs a chunk.
-pub fn start(cx: &Context, node: NodeId, blueprint: &Blueprint, runner: &Runner) {
-    let Some((erasure, budget)) = blueprint.erasure().zip(blueprint.raw_budget()) else { return };
-    cx.figures.scheme.get_or_init(|| erasure.scheme);
+pub fn start(cx: &Context, node: NodeId, budget: Option<RawBudget>, runner: &Runner) {
+    let Some(budget) = budget else { return };
+    let scheme = budget.scheme();
+    cx.figures.scheme.get_or_init(|| scheme);
     cx.chunks.set_layouts(Arc::new(IndexLayouts(cx.index.clone())));
-    runner.start(Coder::new(cx.clone(), node, erasure.scheme, budget));
-    runner.start(Copies::new(cx.clone(), erasure.scheme));
+    runner.start(Coder::new(cx.clone(), node, scheme, budget));
+    runner.start(Copies::new(cx.clone(), scheme));
 }
 
 /// The cell's nodes if blobs may advance to their next phase, or else the reason why they may not.

@@ -190,7 +190,7 @@ impl Blueprint {
     }
 
     /// One node's part of the `total` of its AZ.
-    fn node_share(&self, total: u64) -> u64 {
+    pub fn node_share(&self, total: u64) -> u64 {
         total / u64::from(self.topology.nodes_per_az.max(1))
     }
 }

@@ -26,6 +26,8 @@ pub struct Hardware {
     pub has_chunks_on_index_disk: bool,
     pub inline_cap: Option<u64>,
     pub erasure: Option<Erasure>,
+    /// The cell has the capacity for only a few objects.
+    pub is_tiny: bool,
 }
 
 impl Hardware {
@@ -37,6 +39,7 @@ impl Hardware {
         has_chunks_on_index_disk: true,
         inline_cap: None,
         erasure: None,
+        is_tiny: false,
     };
 
     /// Blobs are coded at once, because most objects of a run are overwritten within a second.
@@ -47,8 +50,11 @@ impl Hardware {
 
     /// Every fourth pass through [`YEAR`] has several disks, and a third of those seeds have nine nodes.
     pub fn of(seed: u64) -> Self {
-        if Scenario::of(seed).is_some() {
-            return Self::coded(Scheme::FivePlusFour);
+        if let Some(scenario) = Scenario::of(seed) {
+            let coded = Self::coded(Scheme::FivePlusFour);
+            let after_seconds = if scenario == Scenario::Transition { 86_400 } else { 0 };
+            let erasure = coded.erasure.map(|erasure| Erasure { after_seconds, ..erasure });
+            return Self { erasure, is_tiny: scenario == Scenario::CoderBehind, ..coded };
         }
         if seed % FIRST_WITH_MOVES >= FIRST_WITH_CODING {
             return match seed % 7 {

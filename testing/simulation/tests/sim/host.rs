@@ -5,6 +5,7 @@
 use crate::{
     bays::Bays,
     builds::{Build, OLD_FORMAT},
+    coding::space,
     entropy::mixed,
     faults::{SLOTS, Slot},
     hardware::Hardware,
@@ -37,7 +38,6 @@ use bulkhead_service::{
     client::{Client, Endpoints},
     env::{Clock, Rng, SimulatedDelay},
     http,
-    settings::Live,
 };
 use std::{
     convert::Infallible,
@@ -429,6 +429,7 @@ impl Boot {
         if let Some(erasure) = self.hardware.erasure {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
+        let raw_budget = if self.hardware.is_tiny { space::shrink(&mut blueprint) } else { blueprint.raw_budget() };
         let (sizes, node) = (&blueprint.sizes, self.member.node);
         let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
         chunks.configure(&blueprint);
@@ -448,8 +449,7 @@ impl Boot {
         let key = CELL_KEYS[self.cell];
         let cell =
             NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(key), env.clone(), sizes);
-        let cell =
-            cell.with_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(blueprint.raw_budget());
+        let cell = cell.with_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(raw_budget);
         let router = router.merge(Moves::new(cell.clone(), &token()).routes());
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::Identity {
@@ -465,13 +465,13 @@ impl Boot {
             gates,
             &identity,
         );
-        let (admission, settings) = (cell.admission.clone(), Live::default());
+        let (admission, settings) = (cell.admission.clone(), cell.settings.clone());
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::runner(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
-        bulkhead_cell_jobs::coding::start(&cx, node, &blueprint, &runner);
+        bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, &runner);
         let scrub_file = self.dir.join(SCRUB_FILE);
-        let (purges, capacity, raw_budget) = (Purges::default(), blueprint.capacity.clone(), blueprint.raw_budget());
+        let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
         Jobs {
             cx,
             node,

@@ -1,7 +1,6 @@
 //! Writes and moves into a coded cell whose coder is behind.
 
 use super::{Cell, FLEET_TOKEN, LARGE, body};
-use crate::moves::error::MoveError;
 use crate::testing::{BUCKET, blueprint, caller};
 use bulkhead_cell_index::{
     coding::{CodingCommand, Queue},
@@ -9,7 +8,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::{OpError, body::Body, put_object};
 use bulkhead_model::{blueprint::Redundancy, erasure::Erasure, raw_space::WriteKind, refusal::Reason};
-use bulkhead_moves::call::Failure;
+use bulkhead_moves::call::{Failure, NO_RAW_SPACE};
 
 /// A cell for ten large objects, with raw space for the copies of seven.
 async fn coded(blob_bytes_min: u64) -> Cell {
@@ -62,8 +61,10 @@ async fn a_cell_whose_blobs_are_too_small_to_be_coded_reports_that_it_is_full() 
 #[tokio::test]
 async fn a_move_from_a_replicated_cell_waits_for_the_coder() {
     let (source, target) = (with_seven_objects(Cell::start(1, FLEET_TOKEN).await).await, coded(1).await);
-    let huge = target.moves.check_room(WriteKind::Transfer, 9 * LARGE as u64);
-    assert!(matches!(huge, Err(MoveError::NoRawSpace { .. })), "there is nothing to code yet");
+    for objects in [9, 11] {
+        let huge = target.moves.check_room(WriteKind::Transfer, objects * LARGE as u64).map_err(Failure::from);
+        assert!(matches!(huge, Err(Failure::Permanent(why)) if why.contains(NO_RAW_SPACE)), "waiting cannot help");
+    }
     target.begin_copy(&source).await;
     target.catch_up(&source).await;
     put_eighth(&source).await.expect("stored");

@@ -3,6 +3,7 @@
 pub mod audit;
 mod object;
 pub mod scenarios;
+pub mod space;
 
 use crate::{
     bays::Defect,

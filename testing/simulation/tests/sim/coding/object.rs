@@ -25,7 +25,7 @@ pub const COPIES: usize = 3;
 /// Two full chunks and a short one.
 const OBJECT_BYTES: usize = 150_001;
 /// Enough attempts at a request to outlast a restart and an election.
-const TRIES: u32 = 40;
+pub const TRIES: u32 = 40;
 
 /// The steps of coding, as they can be observed from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ impl Stage {
 }
 
 pub struct Object {
-    key: String,
+    pub key: String,
     body: Bytes,
     pub blob: BlobId,
     pub chunks: Vec<ChunkId>,
@@ -59,7 +59,13 @@ impl Object {
 
 impl World {
     /// Sends a request, and retries while the cell gives no definite response.
-    fn request(&mut self, method: Method, key: &str, body: Option<Bytes>, tries: u32) -> Result<Option<Reply>, String> {
+    pub(super) fn request(
+        &mut self,
+        method: Method,
+        key: &str,
+        body: Option<Bytes>,
+        tries: u32,
+    ) -> Result<Option<Reply>, String> {
         let (mut client, key) = (self.client(0), key.to_owned());
         let task = self.clients.runtime.spawn(async move {
             for _ in 0..tries {

@@ -1,9 +1,9 @@
 //! Faults at chosen steps of coding, which random runs would seldom hit. The seed varies timing and torn writes.
 
-use super::object::{COPIES, Object, SCHEME, Stage};
+use super::object::{COPIES, Object, SCHEME, Stage, TRIES};
 use crate::{
     bays::{Defect, INSTALLED, bay_of},
-    client::account,
+    client::{BUCKET, Ended, account},
     faults::{FIRST_WITH_MOVES, SLOTS},
     host::{CELLS, Down, Host, blueprint},
     net::HostId,
@@ -16,7 +16,9 @@ use bulkhead_cell_chunks::{
     payload::{Chunk, Payload},
 };
 use bulkhead_cell_index::encryption::stored_bytes;
+use bulkhead_loadtest::client::{self, Call};
 use bytes::Bytes;
+use http::Method;
 
 const FIRST_SEED: u64 = 900_000;
 /// How long a state must last to count as stable: many grace periods, censuses and passes of the coder.
@@ -32,10 +34,12 @@ pub enum Scenario {
     CorruptedWrites,
     Losses,
     WrongShard,
+    CoderBehind,
+    Transition,
 }
 
 impl Scenario {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Crashes,
         Self::PowerCuts,
         Self::PowerCutsInOneAz,
@@ -44,6 +48,8 @@ impl Scenario {
         Self::CorruptedWrites,
         Self::Losses,
         Self::WrongShard,
+        Self::CoderBehind,
+        Self::Transition,
     ];
 
     pub fn of(seed: u64) -> Option<Self> {
@@ -68,6 +74,8 @@ impl Scenario {
             Self::CorruptedWrites => corrupted_writes(world),
             Self::Losses => losses(world),
             Self::WrongShard => wrong_shard(world),
+            Self::CoderBehind => super::space::coder_behind(world),
+            Self::Transition => transition(world),
         }?;
         world.finish_coding()?;
         world.settle()?;
@@ -75,7 +83,7 @@ impl Scenario {
     }
 }
 
-fn require(holds: bool, failure: &str) -> Result<(), String> {
+pub(super) fn require(holds: bool, failure: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(failure.into()) }
 }
 
@@ -206,6 +214,31 @@ fn wrong_shard(world: &mut World) -> Result<(), String> {
     require(world.records(&removed).is_empty(), "repair has rebuilt shards from a wrong shard")?;
     overwrite(world, holder, parity, right)?;
     world.read_object(&object)
+}
+
+/// Blobs are due only after a day, so nothing but the rule can cause an object to be coded.
+fn transition(world: &mut World) -> Result<(), String> {
+    let (cold, other) = (world.put_object()?, world.put_object()?);
+    let rule = format!(
+        "<LifecycleConfiguration><Rule><ID>cold</ID><Status>Enabled</Status><Filter><Prefix>{}</Prefix></Filter>\
+         <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>STANDARD_IA</StorageClass></Transition>\
+         </Rule></LifecycleConfiguration>",
+        cold.key
+    );
+    let call = Call::new(Method::PUT, BUCKET, "").query("lifecycle", "").payload(client::Payload::Bytes(rule.into()));
+    let mut tenant = world.client(0);
+    let sent = world.clients.runtime.spawn(async move { tenant.ask("PUT", call).await });
+    require(matches!(world.wait(sent, "a request")?, Ended::Done(_)), "the rule was not accepted")?;
+    world.reach(&cold, Stage::SomeShards)?;
+    world.ids().into_iter().for_each(|id| world.stop(id, Down::Power));
+    world.ids().into_iter().for_each(|id| world.start(id));
+    world.reach(&cold, Stage::SomeCopiesFreed)?;
+    world.read_object(&cold)?;
+    let listing = world.request(Method::GET, "", None, TRIES)?.ok_or("the bucket cannot be listed")?;
+    let transitioned = String::from_utf8_lossy(&listing.body).matches("STANDARD_IA").count();
+    require(transitioned == 1, "the listing does not show exactly one object in the new class")?;
+    require(world.stage(&other) == Stage::Replicated, "an object outside the rule was coded early")?;
+    world.delete_object(&other)
 }
 
 fn fully_coded(world: &mut World) -> Result<Object, String> {
