@@ -241,7 +241,7 @@ impl Fleet {
         // A cell that was closed for its build opens within seconds. One that stays closed is shown with its reason.
         let deadline = self.env.clock.now() + USAGE_FRESH;
         loop {
-            let cells = stamp_cells(api).await?;
+            let cells = stamp_cells(api, None).await?;
             if cells.iter().all(is_open) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
