@@ -9,6 +9,7 @@ use bulkhead_moves::{
         parse_id,
     },
     call::{self, Blob, Call, Chunk, Digest, Exported, Failure, Proof, Receipt, Status},
+    damage::DamageCall,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc};
 
 const SERVING: Presence = Presence::Serving { epoch: Epoch(1) };
-const OBJECT_BYTES: u32 = 1_000;
+pub const OBJECT_BYTES: u32 = 1_000;
 
 #[derive(Default)]
 pub struct Cell {
@@ -24,6 +25,8 @@ pub struct Cell {
     pub keys: Vec<String>,
     /// The chunks that restores have sent, by the id of their blob.
     pub restored: BTreeMap<u64, Bytes>,
+    /// The inline bodies of every page.
+    pub bodies: Vec<(u128, Bytes)>,
 }
 
 pub fn content(blob: u64) -> Bytes {
@@ -53,7 +56,11 @@ async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
     } else if let Call::WriteChunk { import, chunk, .. } = call {
         cell.restored.insert(import, chunk.bytes);
         ok(())
-    } else if let Call::Pin { .. } = call {
+    } else if let Call::Damage(DamageCall::FindBodies { .. }) = call {
+        call::encode(&Err::<(), _>(Failure::Permanent("unknown call".into())))
+    } else if let Call::Damage(DamageCall::FindInPage { names, .. }) = call {
+        ok(names.iter().map(|name| name.blob.parse().ok()).collect::<Vec<Option<u128>>>())
+    } else if let Call::Pin { .. } | Call::Damage(DamageCall::Write { .. }) = call {
         ok(())
     } else {
         assert!(matches!(call, Call::Status | Call::Commit { .. }), "{call:?}");
@@ -102,7 +109,7 @@ impl Cell {
                 account: Digest { rows: 0, sum: [0; 4] },
                 buckets: BTreeMap::new(),
             }),
-            bodies: Vec::new(),
+            bodies: self.bodies.clone(),
             blobs: new.iter().map(|(id, _)| blob(*id)).collect(),
             catalogue: Catalogue { buckets: vec![Listed { name: "bucket".into(), claim: Some(ClaimId(1)), objects }] },
             shared: Default::default(),

@@ -3,6 +3,7 @@
 mod bucket;
 mod cell;
 mod chains;
+mod damage;
 mod owner;
 mod s3;
 
