@@ -35,7 +35,7 @@ use bulkhead_model::{
         control_plane::{CellNode, CellState, Figures, Process},
     },
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -61,6 +61,23 @@ pub const BLUEPRINT: &str = include_str!("../../blueprints/dev.toml");
 
 type Shared = Arc<Mutex<cell::FakeCell>>;
 
+/// The state machine of a build that reads formats up to the given one.
+struct ReadsUpTo(u8);
+
+impl Machine for ReadsUpTo {
+    fn families(&self) -> &'static [Family] {
+        DirectoryMachine.families()
+    }
+
+    fn newest_format(&self) -> u8 {
+        self.0
+    }
+
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        DirectoryMachine.apply(view, command)
+    }
+}
+
 /// A node and its cell `c1`. Wall time stands still until a test advances it.
 pub struct World {
     pub cx: Context,
@@ -80,9 +97,20 @@ impl World {
 
     /// As a node is before it has compared its directory with the cells.
     pub async fn start_unconfirmed() -> Self {
+        Self::start_with(Arc::new(DirectoryMachine)).await
+    }
+
+    /// An unconfirmed node whose directory stays at `format`.
+    pub async fn start_at_format(format: u8) -> Self {
+        let world = Self::start_with(Arc::new(ReadsUpTo(format))).await;
+        assert!(world.cx.directory.reads(format).await);
+        world
+    }
+
+    async fn start_with(machine: Arc<dyn Machine>) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let env = Env::for_tests(1);
-        let directory = Directory::new(replica(&dir, &env).await, env.clone());
+        let directory = Directory::new(replica(&dir, machine, &env).await, env.clone());
         let cell = Shared::default();
         let running = server::serve(&env, loopback(), Options::new("fake cell"), cell::routes(Arc::clone(&cell)));
         let admin = running.await.expect("a free port").address;
@@ -273,7 +301,7 @@ pub fn tokens(env: &Env) -> Tokens {
     Tokens { admin: token(ADMIN), machine: token(MACHINE), sessions }
 }
 
-async fn replica(dir: &TempDir, env: &Env) -> Replica {
+async fn replica(dir: &TempDir, machine: Arc<dyn Machine>, env: &Env) -> Replica {
     let (node, az, peer) = (NodeId(1), "az-a".parse().expect("a label"), loopback());
     let config = ReplicaConfig {
         dir: dir.path().join("directory"),
@@ -287,7 +315,7 @@ async fn replica(dir: &TempDir, env: &Env) -> Replica {
         wire: Default::default(),
     };
     let az = config.az.clone();
-    let replica = Replica::open(config, Arc::new(DirectoryMachine), env.clone()).await.expect("a new directory");
+    let replica = Replica::open(config, machine, env.clone()).await.expect("a new directory");
     replica.form(&[Member { node, az, peer }]).await.expect("formed");
     replica
 }

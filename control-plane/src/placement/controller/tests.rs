@@ -6,9 +6,9 @@ use super::Headroom;
 use crate::{
     certification::gate::tests::{signed, statement},
     context::config::HeadroomConfig,
-    directory::read,
+    directory::{format, read},
     limits::STAMP_ATTEMPTS,
-    placement::rules::headroom::retry_pause,
+    placement::rules::{headroom::retry_pause, regions::Region},
     testing::World,
 };
 use bulkhead_model::api::{
@@ -371,4 +371,17 @@ async fn a_coded_cell_that_is_filled_by_small_objects_gets_no_accounts() {
     world.cell.lock().usage = CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
     world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
     assert_eq!(create(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
+}
+
+#[tokio::test]
+async fn a_blueprint_with_newer_keys_is_stamped_only_after_the_control_plane_is_upgraded() {
+    for (version, is_stamped) in [(format::V11, false), (format::V12, true)] {
+        let world = World::start_at_format(version).await;
+        let coded = include_str!("../../../../blueprints/dev-coded.toml");
+        std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
+        let (mut follow, view) = (headroom(&world, 50, 8), world.cx.directory.local_view());
+        assert!(follow.next_cell(&view, &[], &Region::default()).is_some(), "dev has no newer keys");
+        follow.config.blueprint = "dev-coded".into();
+        assert_eq!(follow.next_cell(&view, &[], &Region::default()).is_some(), is_stamped, "format {version}");
+    }
 }
