@@ -20,6 +20,8 @@ use bulkhead_model::{
     },
     holdings::{Adder, HoldingsSum},
 };
+use bulkhead_moves::call::{self, Call};
+use bytes::Bytes;
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,6 +70,8 @@ pub struct FakeCell {
     pub is_empty: bool,
     /// The format that the cell reports.
     pub format: Option<u8>,
+    /// Answers the calls of transfers; `None` if the cell does not know them.
+    pub transfers: Option<fn(&Call) -> Bytes>,
 }
 
 pub fn routes(cell: Shared) -> Router {
@@ -80,6 +84,7 @@ pub fn routes(cell: Shared) -> Router {
         .route("/admin/v1/accounts/{account}/limits", put(put_limits))
         .route("/admin/v1/accounts/{account}/locks", post(find_locks))
         .route("/admin/v1/accounts/{account}/purge", post(purge))
+        .route("/admin/v1/accounts/{account}/move", post(transfer))
         .route("/admin/v1/accounts/{account}/users", get(users).post(change_users))
         .route("/admin/v1/accounts/{account}/access", post(explain_access))
         .route("/admin/v1/accounts/{account}/settings", put(put_settings))
@@ -236,6 +241,11 @@ fn member() -> Member {
 
 async fn purge(State(cell): State<Shared>) -> Result<axum::Json<AccountPurge>, StatusCode> {
     cell.lock().purge.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
+}
+
+async fn transfer(State(cell): State<Shared>, body: Bytes) -> Result<Bytes, StatusCode> {
+    let answer = cell.lock().transfers.ok_or(StatusCode::NOT_FOUND)?;
+    Ok(answer(&call::decode(&body).expect("a call")))
 }
 
 async fn jobs() -> axum::Json<NodeJobs> {

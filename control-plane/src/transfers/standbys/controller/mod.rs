@@ -2,6 +2,8 @@
 
 mod deposed;
 mod failovers;
+#[cfg(test)]
+mod tests;
 pub mod workers;
 
 use super::command::StandbyCommand;
