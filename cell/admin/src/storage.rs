@@ -25,7 +25,6 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         missing: admin.figures.known_missing(&admin.chunks),
         corrupt: disk.corrupt as u64,
         repair_backlog: repairs.len() as u64,
-        without_source: repair.without_source,
         repaired_copies: repair.copies,
         repaired_bytes: repair.bytes,
         freed_chunks: freed.chunks,
@@ -38,6 +37,8 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         redundancy: redundancy(&admin),
         coding: coding::figures(&admin),
         disk: disk_of(disk),
+        // Read last, because a lost chunk stops counting as missing before its round of repair publishes the figure.
+        without_source: repair.without_source.max(repairs.lost().len() as u64),
     })
 }
 

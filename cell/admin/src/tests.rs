@@ -234,6 +234,19 @@ async fn a_node_tells_how_its_chunks_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_chunk_is_reported_before_the_round_of_repair_finishes() {
+    let (node, chunk) = (Node::formed().await, ChunkId { blob: 7, index: 0 });
+    node.admin.chunks.lacks_here(chunk);
+    node.admin.chunks.repairs().note_lost(chunk, false);
+    for (published, reported) in [(0, 1), (3, 3)] {
+        node.admin.figures.without_source(published);
+        let (_, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
+        let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
+        assert_eq!(storage.without_source, reported);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_lists_its_jobs_with_what_failed() {
     struct Fails;
     impl Job for Fails {
