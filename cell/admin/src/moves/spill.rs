@@ -99,7 +99,7 @@ impl Moves {
     }
 
     async fn store_spilled(&self, account: AccountId, spilled: Spilled) -> Result<(), MoveError> {
-        self.check_room(WriteKind::Transfer, spilled.0.iter().map(|(_, body)| body.len() as u64).sum())?;
+        self.check_room(WriteKind::Transfer, spilled.0.values().map(|body| body.len() as u64).sum())?;
         let put = |(blob, body)| self.cell.chunks.put(chunk_id(blob, 0), account, body, self.cell.chunk_deadline());
         Ok(stream::iter(spilled.0).map(Ok).try_for_each_concurrent(SPILLS_AT_ONCE, put).await?)
     }

@@ -173,10 +173,6 @@ impl Keeper<'_> {
             Ok(Some(in_sync)) => self.note(seen, Phase::Following, Some(in_sync), None).await?,
             Ok(None) if seen.record.trouble.is_some() => self.note(seen, phase, in_sync(seen), None).await?,
             Ok(None) => {}
-            // Rebuilding would delete a usable standby, and then fail at the same object.
-            Err(Failure::Permanent(why)) if why.contains(bulkhead_moves::call::NO_RAW_SPACE) => {
-                return Ok(Err(Failure::Transient(why)));
-            }
             // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
             Err(Failure::Permanent(why))
                 if discard::served_epoch(&home).await.is_ok()
