@@ -8,10 +8,12 @@ use super::{
 use crate::{
     ChunkId, LocalStore, NodeError,
     disk::{Disk as _, Fault, FaultyDisk},
-    payload::Chunk,
+    erasure::{encode, shard_len},
+    payload::{Chunk, Payload},
 };
 use bulkhead_cell_limits::{COMPACTION_RESERVE_BYTES, DISK_RESERVE_BYTES};
 use bulkhead_model::erasure::Scheme;
+use bytes::Bytes;
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 
@@ -19,8 +21,16 @@ fn record_id(number: u64) -> ChunkId {
     if number % 2 == 1 { id(number).shard(Scheme::FivePlusFour, 0) } else { id(number) }
 }
 
+/// [`LEN`] bytes, which end with a valid trailer in a shard.
+fn payload(number: u64) -> Bytes {
+    let Some(shard) = record_id(number).as_shard() else { return bytes(number, LEN) };
+    let chunk_len = (LEN - shard_len(shard.scheme, 0)) * shard.scheme.data() as u32;
+    encode(shard.chunk, shard.scheme, &bytes(number, chunk_len)).swap_remove(shard.number)
+}
+
 async fn put(store: &LocalStore, number: u64) -> Result<(), NodeError> {
-    store.put(Chunk { id: record_id(number), ..chunk(number, LEN) }, deadline()).await
+    let record = Chunk { id: record_id(number), payload: Payload::seal(payload(number)), ..chunk(number, 1) };
+    store.put(record, deadline()).await
 }
 
 /// Frees all other records.
@@ -35,7 +45,7 @@ fn keep_only(store: &LocalStore, numbers: &[u64]) -> Names {
 async fn assert_intact(store: &LocalStore, numbers: &[u64]) {
     for &number in numbers {
         let blocks = store.read(record_id(number), 0..LEN, deadline()).await.expect("readable");
-        assert!(blocks.cut(&(0..LEN)) == Some(bytes(number, LEN)), "record {number}");
+        assert!(blocks.cut(&(0..LEN)) == Some(payload(number)), "record {number}");
     }
 }
 

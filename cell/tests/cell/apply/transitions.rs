@@ -2,6 +2,7 @@
 
 use super::{
     bucket_id,
+    encryption::{by_key, create, key},
     events::{events, subscribe},
     locked_bucket,
     moves::{Copier, target},
@@ -10,7 +11,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     coding::Due,
-    command::{BucketChange, Command, Done, ExpiredItem, ObjectChange},
+    command::{BucketChange, Command, Done, ExpiredItem, ObjectChange, PutObject},
     feed::{self, FeedPage},
     keys,
     lifecycle::{Filter, Rule, TransitionMinimum},
@@ -105,7 +106,10 @@ fn a_transition_reaches_a_copy_without_its_data_and_is_no_unsent_write() {
     let (mut from, mut to) = (World::new(), target());
     let bucket = from.bucket("one", 1);
     set_rule(&mut from, bucket, Filter::default());
-    put_large(&mut from, bucket, "k", 1, LEN);
+    // Only an encrypted blob has an identity across cells.
+    from.must(create(1, key(1, "root")));
+    let put = PutObject { encryption: Some(by_key(1)), ..from.large(bucket, "k", 1, LEN) };
+    from.must(Command::PutObject(put));
     let mut copier = Copier::begin(&mut from, &mut to, 2, None);
     copier.catch_up(&from, &mut to);
     let copied = object(&to, "k");
