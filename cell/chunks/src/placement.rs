@@ -3,8 +3,9 @@
 //! A chunk is placed on slots, so a node that inherits a slot gets exactly the chunks of its predecessor. Cells that
 //! were formed with slots use rendezvous hashing, which fills the nodes evenly. All other cells use a hash ring.
 //!
-//! The shards of a coded chunk are dealt to the AZs in turn, and within an AZ to its nodes in turn. Both orders come
-//! from rendezvous hashing of the chunk, so every node gets the same share of data shards.
+//! The shards of a coded chunk are dealt to the AZs in turn, and within an AZ to its nodes in turn. Both orders depend
+//! on the chunk, so every node gets the same share of data shards. The order of the AZs must not depend on slots,
+//! because a replacement in a cell with one node per AZ has a new slot.
 //!
 //! Placement must never change by accident: the hash has fixed keys, and the tests have golden vectors.
 
@@ -83,19 +84,19 @@ impl Topology {
 
     /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
     pub fn shard_holders(&self, chunk: ChunkId, scheme: Scheme) -> Vec<&Member> {
-        let mut azs: Vec<Vec<&Member>> = Vec::new();
+        let mut by_az = BTreeMap::<_, Vec<&Member>>::new();
         for member in self.ranked_slots(chunk.whole()).filter_map(|slot| self.holder(slot)) {
-            match azs.iter_mut().find(|nodes| nodes[0].az == member.az) {
-                Some(nodes) => nodes.push(member),
-                None => azs.push(vec![member]),
-            }
+            by_az.entry(&member.az).or_default().push(member);
         }
+        let mut azs: Vec<_> = by_az.into_values().collect();
+        let first = hash(chunk.whole()).checked_rem(azs.len() as u64).unwrap_or(0);
+        azs.rotate_left(first as usize);
         let turns = azs.iter().cycle().take(scheme.total()).enumerate();
         turns.map(|(number, nodes)| nodes[number / azs.len() % nodes.len()]).collect()
     }
 
     fn ranked_slots(&self, id: ChunkId) -> impl Iterator<Item = u64> {
-        let chunk = [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix);
+        let chunk = hash(id);
         let mut ranked: Vec<_> = self.holders.keys().map(|slot| (mix(chunk, *slot), *slot)).collect();
         ranked.sort_unstable();
         ranked.into_iter().map(|(_, slot)| slot)
@@ -110,6 +111,10 @@ impl Topology {
         let members = slots.filter_map(|slot| self.holder(slot));
         members.filter(|member| azs.insert(&member.az)).collect()
     }
+}
+
+fn hash(id: ChunkId) -> u64 {
+    [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix)
 }
 
 /// Adds a number to a hash, with the constants of the `SplitMix64` generator.
@@ -196,7 +201,7 @@ mod tests {
     #[test]
     fn shard_placement_is_frozen_and_spreads_data_shards_evenly() {
         let (nine, mut counts) = (with_slots(Slot::Even, 1..=9), [0; 9]);
-        assert_eq!(shard_nodes(&nine, 1 << 64, Scheme::FivePlusFour), [4, 9, 2, 1, 3, 8, 7, 6, 5]);
+        assert_eq!(shard_nodes(&nine, 1 << 64, Scheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
         for blob in 0..1_800 {
             shard_nodes(&nine, blob, Scheme::FivePlusFour)[..5].iter().for_each(|node| counts[*node as usize - 1] += 1);
         }
@@ -225,6 +230,16 @@ mod tests {
             let expected: Vec<_> = holders(1..=9).into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
             prop_assert_eq!(&holders(1..=10), &expected, "during the change");
             prop_assert_eq!(&holders(2..=10), &expected);
+        }
+
+        #[test]
+        fn shards_keep_their_az_when_one_of_three_nodes_is_replaced(blob: u128) {
+            let azs = |nodes: std::ops::RangeInclusive<u64>| {
+                let topology = Topology::new(nodes.map(member).collect());
+                shard_nodes(&topology, blob, Scheme::FivePlusFour).into_iter().map(|node| node % 3).collect::<Vec<_>>()
+            };
+            prop_assert_eq!(azs(1..=4), azs(1..=3), "during the change");
+            prop_assert_eq!(azs(2..=4), azs(1..=3));
         }
 
         #[test]

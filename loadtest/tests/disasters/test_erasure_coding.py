@@ -193,7 +193,7 @@ def test_coded_objects_and_packs_survive_a_move_a_failover_and_a_restore(fleet):
 
 
 @blueprint(extent_bytes=16 * MIB)
-def test_a_replicated_cell_is_drained_into_a_coded_one(fleet):
+def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_replaced(fleet):
     account = fleet.account("a")
     objects = Objects(account)
     stored = fill(objects)
@@ -203,4 +203,11 @@ def test_a_replicated_cell_is_drained_into_a_coded_one(fleet):
     fleet.run("cell", "drain", account.cell(), *WAIT)
     assert account.cell() == "c3"
     Cell(fleet, "c3").wait_for_shards_only(stored)
+    objects.check()
+
+    fleet.run("node", "kill", "c3-1")
+    fleet.run("node", "replace", "c3-1", *WAIT)
+    fleet.run("node", "replace", "c3-2", *WAIT)
+    assert damaged(fleet) == []
+    fleet.run("node", "kill", "c3-3")
     objects.check()
