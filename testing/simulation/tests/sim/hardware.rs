@@ -52,6 +52,9 @@ impl Hardware {
     pub fn of(seed: u64) -> Self {
         if let Some(scenario) = Scenario::of(seed) {
             let coded = Self::coded(Scheme::FivePlusFour);
+            if scenario == Scenario::ReplacementsOfNine {
+                return Self { nodes_per_az: 3, voters: Some(5), ..coded };
+            }
             let after_seconds = if scenario == Scenario::Transition { 86_400 } else { 0 };
             let erasure = coded.erasure.map(|erasure| Erasure { after_seconds, ..erasure });
             return Self { erasure, is_tiny: scenario == Scenario::CoderBehind, ..coded };

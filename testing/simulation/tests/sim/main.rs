@@ -163,7 +163,7 @@ fn add(said: &str, sums: &mut BTreeMap<String, u64>) {
 /// A test case.
 type Case = fn() -> Result<(), String>;
 
-const CODING_CASES: [(&str, Case); 9] = [
+const CODING_CASES: [(&str, Case); 11] = [
     ("coding_survives_a_crash_or_power_cut_at_each_step", || seeds(Scenario::Crashes.first_seed(), 3)),
     ("coding_leaves_nothing_of_a_deleted_blob", || seeds(Scenario::Deletions.first_seed(), 1)),
     ("coding_keeps_the_copies_until_all_shards_are_durable", || seeds(Scenario::MissingDisk.first_seed(), 2)),
@@ -171,6 +171,10 @@ const CODING_CASES: [(&str, Case); 9] = [
     ("coding_accepts_no_wrong_shard", || seeds(Scenario::WrongShard.first_seed(), 1)),
     ("coding_that_is_behind_never_overfills_a_cell", || seeds(Scenario::CoderBehind.first_seed(), 1)),
     ("coding_follows_a_lifecycle_transition", || seeds(Scenario::Transition.first_seed(), 1)),
+    ("coding_survives_replacements_in_cells_of_three_and_nine", || {
+        seeds(Scenario::ReplacementsOfThree.first_seed(), 2)
+    }),
+    ("coding_survives_replacements_by_the_operator", fleet::runner::coding_survives_replacements_by_the_operator),
     ("coding_loses_nothing_whatever_fails", coding_loses_nothing_whatever_fails),
     ("coding_works_with_transfers_and_lost_disks", fleet::runner::coding_works_with_transfers_and_lost_disks),
 ];

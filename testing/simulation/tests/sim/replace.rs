@@ -134,12 +134,17 @@ impl World {
         }
     }
 
-    /// The nodes on which the leader places some sample chunks, without the two nodes of the replacement.
+    /// The nodes on which the leader places some sample chunks and shards, without the two nodes of the replacement.
     fn placement(&self, replacement: &Replacement) -> Option<Vec<BTreeSet<NodeId>>> {
         let topology = self.hosts[self.leader()? - 1].parts()?.cell.chunks.topology()?;
         let survives = |node: &NodeId| ![replacement.old as u64, replacement.new as u64].contains(&node.0);
-        let nodes = |blob| topology.replicas(ChunkId { blob, index: 0 }).into_iter().map(|member| member.node);
-        Some((0..100).map(|blob| nodes(blob).filter(survives).collect()).collect())
+        let nodes = |id| topology.replicas(id).into_iter().map(|member| member.node);
+        let chunks = (0..100).map(|blob| ChunkId { blob, index: 0 });
+        let mut ids: Vec<_> = chunks.clone().collect();
+        if let Some(erasure) = self.hardware.erasure {
+            ids.extend(chunks.flat_map(|chunk| chunk.shards(erasure.scheme)));
+        }
+        Some(ids.into_iter().map(|id| nodes(id).filter(survives).collect()).collect())
     }
 
     /// The members after the replacement.

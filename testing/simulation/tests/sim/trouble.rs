@@ -275,7 +275,7 @@ impl World {
         true
     }
 
-    fn replace(&mut self, slot: Slot, wiped: bool) -> bool {
+    pub fn replace(&mut self, slot: Slot, wiped: bool) -> bool {
         if self.replacement.is_some() {
             return false;
         }

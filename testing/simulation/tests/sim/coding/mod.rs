@@ -2,6 +2,7 @@
 
 pub mod audit;
 mod object;
+mod replacement;
 pub mod scenarios;
 pub mod space;
 

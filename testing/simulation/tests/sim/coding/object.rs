@@ -1,4 +1,4 @@
-//! Follows one object through the stages of its coding, in a cell of three nodes with scheme 5+4.
+//! Follows one object through the stages of its coding, in a cell with scheme 5+4.
 
 use super::{
     CALL_TIMEOUT,
@@ -131,9 +131,11 @@ impl World {
         ids.iter().flat_map(|id| audit::locations(&nodes, *id)).collect()
     }
 
-    /// The node that has a shard. Each AZ has one node.
+    /// The node that has a shard.
     pub(super) fn holder(&self, shard: ChunkId) -> Result<HostId, String> {
-        Ok(1 + self.records(&[shard]).first().ok_or_else(|| format!("no node has shard {shard}"))?.az)
+        let mut running = self.ids_in(CELLS[0]).into_iter().filter(|id| self.hosts[id - 1].parts().is_some());
+        let holder = self.records(&[shard]).first().and_then(|location| running.nth(location.node));
+        holder.ok_or_else(|| format!("no node has shard {shard}"))
     }
 
     /// The latest stage that any node has seen.

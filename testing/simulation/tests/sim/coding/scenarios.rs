@@ -21,6 +21,7 @@ use bytes::Bytes;
 use http::Method;
 
 const FIRST_SEED: u64 = 900_000;
+const FIRST_WITH_REPLACEMENTS: u64 = 990_000;
 /// How long a state must last to count as stable: many grace periods, censuses and passes of the coder.
 const STABLE_MS: u64 = 25_000;
 
@@ -36,10 +37,12 @@ pub enum Scenario {
     WrongShard,
     CoderBehind,
     Transition,
+    ReplacementsOfThree,
+    ReplacementsOfNine,
 }
 
 impl Scenario {
-    const ALL: [Self; 10] = [
+    const WITH_FIXED_NODES: [Self; 10] = [
         Self::Crashes,
         Self::PowerCuts,
         Self::PowerCutsInOneAz,
@@ -51,15 +54,21 @@ impl Scenario {
         Self::CoderBehind,
         Self::Transition,
     ];
+    const WITH_REPLACEMENTS: [Self; 2] = [Self::ReplacementsOfThree, Self::ReplacementsOfNine];
 
     pub fn of(seed: u64) -> Option<Self> {
-        (FIRST_SEED..FIRST_WITH_MOVES)
-            .contains(&seed)
-            .then(|| Self::ALL[(seed - FIRST_SEED) as usize % Self::ALL.len()])
+        let in_turn = |first: u64, all: &[Self]| all[(seed - first) as usize % all.len()];
+        match seed {
+            FIRST_SEED..FIRST_WITH_REPLACEMENTS => Some(in_turn(FIRST_SEED, &Self::WITH_FIXED_NODES)),
+            FIRST_WITH_REPLACEMENTS..FIRST_WITH_MOVES => {
+                Some(in_turn(FIRST_WITH_REPLACEMENTS, &Self::WITH_REPLACEMENTS))
+            }
+            _ => None,
+        }
     }
 
     pub fn first_seed(self) -> u64 {
-        FIRST_SEED + self as u64
+        (FIRST_SEED..FIRST_WITH_MOVES).find(|seed| Self::of(*seed) == Some(self)).expect("every scenario has seeds")
     }
 
     pub fn run(self, world: &mut World) -> Result<(), String> {
@@ -76,6 +85,7 @@ impl Scenario {
             Self::WrongShard => wrong_shard(world),
             Self::CoderBehind => super::space::coder_behind(world),
             Self::Transition => transition(world),
+            Self::ReplacementsOfThree | Self::ReplacementsOfNine => super::replacement::replace_nodes(world),
         }?;
         world.finish_coding()?;
         world.settle()?;
@@ -241,7 +251,7 @@ fn transition(world: &mut World) -> Result<(), String> {
     world.delete_object(&other)
 }
 
-fn fully_coded(world: &mut World) -> Result<Object, String> {
+pub(super) fn fully_coded(world: &mut World) -> Result<Object, String> {
     let object = world.put_object()?;
     world.reach(&object, Stage::Coded)?;
     world.verify_shards(&object)?;

@@ -34,7 +34,7 @@ use std::{
 };
 
 /// The first host for new nodes. A run replaces nodes in only one cell.
-const SPARE_HOSTS: HostId = 700;
+pub const SPARE_HOSTS: HostId = 700;
 
 type Provided<T> = Result<T, ProvisionError>;
 

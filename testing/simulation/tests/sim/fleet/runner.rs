@@ -223,6 +223,10 @@ pub fn coding_works_with_transfers_and_lost_disks() -> Result<(), String> {
     ])
 }
 
+pub fn coding_survives_replacements_by_the_operator() -> Result<(), String> {
+    replay(["1 0:erasure-coding:0:0", "4 0:erasure-coding:0:0"])
+}
+
 fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
     let runs: Result<Vec<_>, _> =
         lines.into_iter().map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();

@@ -4,8 +4,12 @@ use super::{Action, Actor, Feature, Rule, disks::has_damage, outages::outage};
 use crate::{
     bays::Defect,
     coding::audit::{self, Node},
-    fleet::{history::MINUTE, plan::Step, programs::Program, scenario::Fleet, shape::ERASURE_CODING},
+    fleet::{
+        history::MINUTE, plan::Step, programs::Program, provisioner::SPARE_HOSTS, scenario::Fleet,
+        shape::ERASURE_CODING,
+    },
     host::Down,
+    net::HostId,
 };
 use async_trait::async_trait;
 
@@ -58,7 +62,7 @@ impl Feature for Coding {
 
     /// Moves the time forward, and so cannot run between the checks of other features.
     async fn tear_down(&self, fleet: &Fleet) {
-        if !fleet.shape.is_coded(1) || !fleet.provisioner.cells().contains(&1) || has_damage(fleet) {
+        if !has_intact_coded_cell(fleet) {
             return;
         }
         let coded = finish(fleet).await;
@@ -70,18 +74,52 @@ impl Feature for Coding {
     }
 }
 
+/// Replaces a node of the coded cell. Must be the last feature, because the others expect a cell's original hosts.
+pub struct Replacement;
+
+#[async_trait(?Send)]
+impl Feature for Replacement {
+    async fn tear_down(&self, fleet: &Fleet) {
+        let has_used_spare_hosts = fleet.provisioner.large.lock().is_some();
+        if !has_intact_coded_cell(fleet) || has_used_spare_hosts || finish(fleet).await == Ok(0) {
+            return;
+        }
+        let mut hosts = fleet.shape.nodes(1);
+        let (old, new) = (hosts[0], SPARE_HOSTS + hosts.len() + 1);
+        if fleet.seed.is_multiple_of(2) {
+            fleet.world.with(move |world| world.destroy(old)).await;
+        }
+        let told = fleet.command("replace", None, "node replace c1-1 --wait 90".into()).await;
+        fleet.require(told.is_done(), Rule::Settles, || format!("node 1 is not replaced: {}", told.text));
+        hosts[0] = new;
+        let coded = check_shards(fleet, &hosts).await;
+        fleet.require(coded.is_ok(), Rule::Coded, || format!("node 1 is replaced, but {coded:?}"));
+        fleet.count("replacements in coded cells".into());
+        crate::fleet::audit::run(fleet).await;
+    }
+}
+
+fn has_intact_coded_cell(fleet: &Fleet) -> bool {
+    fleet.shape.is_coded(1) && fleet.provisioner.cells().contains(&1) && !has_damage(fleet)
+}
+
 /// Lets time pass until coding has finished, and returns the number of coded blobs.
 async fn finish(fleet: &Fleet) -> Result<u64, String> {
-    let erasure = fleet.shape.blueprint_of(1).erasure().expect("the cell is coded");
     let finished = fleet.within(FINISHED_MS, async || {
         fleet.jump(JUMP_MS).await;
         fleet.sleep(3_500).await;
-        let mut nodes = Vec::new();
-        for (position, host) in fleet.shape.nodes(1).into_iter().enumerate() {
-            let (replica, chunks) = fleet.world.with(move |world| world.stores(host)).await.ok_or("a node is down")?;
-            nodes.push(Node { az: position % 3, replica, chunks });
-        }
-        audit::finished(&nodes, erasure)
+        check_shards(fleet, &fleet.shape.nodes(1)).await
     });
     finished.await
+}
+
+/// Applies [`audit::finished`] to these hosts, which are in the three AZs in turn.
+async fn check_shards(fleet: &Fleet, hosts: &[HostId]) -> Result<u64, String> {
+    let erasure = fleet.shape.blueprint_of(1).erasure().expect("the cell is coded");
+    let mut nodes = Vec::new();
+    for (position, host) in hosts.iter().copied().enumerate() {
+        let (replica, chunks) = fleet.world.with(move |world| world.stores(host)).await.ok_or("a node is down")?;
+        nodes.push(Node { az: position % 3, replica, chunks });
+    }
+    audit::finished(&nodes, erasure)
 }

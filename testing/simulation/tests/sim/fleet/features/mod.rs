@@ -66,6 +66,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(health::Health),
         Box::<sharing::Sharing>::default(),
         Box::new(leaks::Leaks),
+        Box::new(coding::Replacement),
     ]
 }
 
