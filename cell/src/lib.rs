@@ -8,4 +8,5 @@ pub mod config;
 mod disks;
 mod endpoint;
 pub mod node;
+pub mod redundancy;
 pub mod start_keys;

@@ -8,7 +8,7 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, start_keys};
+use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, redundancy, start_keys};
 use bulkhead_cell_admin::{Admin, moves::Moves};
 use bulkhead_cell_admission::{
     Admission,
@@ -64,6 +64,8 @@ pub enum StartError {
     Disk(#[from] std::io::Error),
     #[error(transparent)]
     Keys(#[from] start_keys::WrongKeys),
+    #[error(transparent)]
+    Redundancy(#[from] redundancy::RedundancyError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for {what} on {address}: {why}")]
@@ -292,6 +294,7 @@ async fn open_stores(
     }
     let start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
     start_room.use_if_full();
+    redundancy::check_or_record(&config.file.data, &replica.dir, config.blueprint.erasure())?;
     let replica = Replica::open(replica, machine, env.clone()).await?;
     let chunks = ChunkStore::new(disks::open(config, local, env).await?, peers, env.clone());
     Ok((replica, chunks, Some(start_room)))
