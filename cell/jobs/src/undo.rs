@@ -14,7 +14,11 @@ use bulkhead_cell_limits::{
         UNDO_LOOK, UNDO_SCAN_EVERY,
     },
 };
-use bulkhead_model::{blueprint::Capacity, raw_space::RawBudget, settings::UNDO_DAYS};
+use bulkhead_model::{
+    blueprint::Capacity,
+    raw_space::{RawBudget, RawUsage},
+    settings::UNDO_DAYS,
+};
 use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -66,7 +70,11 @@ impl Job for KeepUndoLogs {
             bytes: self.capacity.bytes.saturating_sub(cell.usage.bytes + overhead),
             records: self.capacity.objects.saturating_sub(cell.usage.objects),
         };
-        let shortage = chunks.missing_bytes().map(|missing| DiskShortage {
+        let missing = match chunks.missing_bytes() {
+            Some(missing) if self.raw_budget.is_some() => lasting_shortage(missing, index.local().raw_usage()?),
+            missing => missing,
+        };
+        let shortage = missing.map(|missing| DiskShortage {
             bytes: missing.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
             delay: *grace + SPACE_RETURNS_AFTER_GRACE,
         });
@@ -102,5 +110,22 @@ impl Job for KeepUndoLogs {
 
     fn progress(&self) -> Progress {
         [("bytes", self.size.bytes), ("records", self.size.records)].into()
+    }
+}
+
+/// The bytes still missing once coded blobs have dropped their copies, which frees space as soon as shortening a log
+/// would. `missing` and `usage` both count one copy of each blob.
+fn lasting_shortage(missing: u64, usage: RawUsage) -> Option<u64> {
+    missing.checked_sub(usage.coded).filter(|rest| *rest > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_that_will_be_dropped_do_not_shorten_undo_logs() {
+        let usage = RawUsage { coded: 100, waiting: 500, shards_only: 900, ..RawUsage::default() };
+        assert_eq!([60, 100, 130].map(|missing| lasting_shortage(missing, usage)), [None, None, Some(30)]);
     }
 }

@@ -4,7 +4,7 @@
 //! abandoned uploads, extents that await compaction, and failed disks.
 
 use super::{DiskSet, LocalStore};
-use crate::{ChunkId, DiskStore};
+use crate::{ChunkId, DiskStore, pace::Class};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 impl LocalStore {
@@ -15,9 +15,10 @@ impl LocalStore {
 }
 
 impl DiskSet {
-    /// The disks that must not be given this chunk. Repair is refused too, or third copies would use up the reserve.
-    pub(super) fn too_full_for(&self, id: ChunkId) -> Vec<Arc<DiskStore>> {
-        if id.as_shard().is_some() {
+    /// The disks that must not be given this chunk. Urgent repair may use the reserve, to protect a last copy. Other
+    /// repair may not, or third copies would use it up.
+    pub(super) fn too_full_for(&self, id: ChunkId, class: Class) -> Vec<Arc<DiskStore>> {
+        if id.as_shard().is_some() || class == Class::Urgent {
             return Vec::new();
         }
         let full = self.shortfalls().into_iter().filter_map(|(disk, missing)| (missing > 0).then_some(disk));

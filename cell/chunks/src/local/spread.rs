@@ -35,7 +35,7 @@ impl LocalStore {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             return Err(NodeError::Protocol("a shard that does not match its trailer".to_owned()));
         }
-        let mut tried = self.set.too_full_for(chunk.id);
+        let mut tried = self.set.too_full_for(chunk.id, class);
         let mut failure = (!tried.is_empty()).then_some(NodeError::Full);
         while let Some((disk, pending)) = self.set.assign(&chunk, &tried)? {
             match disk.write(class, chunk.clone(), None, pending, deadline).await {

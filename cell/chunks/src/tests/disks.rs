@@ -10,6 +10,7 @@ use crate::{
     disk::{Drive, FaultyDisk, SlowDisk, Speed},
     health::DiskState,
     index::ExtentState::Sealed,
+    pace::Class,
 };
 use bulkhead_cell_limits::DISK_TICK;
 use bulkhead_model::Timestamp;
@@ -112,6 +113,17 @@ async fn a_corrupt_copy_stops_counting_on_a_disk_that_takes_no_writes() {
     machine.disks[0].flip("00000000.extent", 8 * 10_000);
     machine.disks[0].fail_probes();
     assert!(matches!(read(&store, 0, LEN).await, Err(ReadError::Damaged(_))) && !store.has(id(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_urgent_repair_stores_copies_in_the_shard_reserve() {
+    let store = Machine::new(&[ROOM; 2]).open().await;
+    store.reserve_for_shards(2 * ROOM);
+    for class in [Class::Foreground, Class::Background] {
+        assert_eq!(store.put_as(class, chunk(0, LEN), deadline()).await, Err(NodeError::Full));
+    }
+    assert_eq!(store.put_as(Class::Urgent, chunk(0, LEN), deadline()).await, Ok(()));
+    assert_holds(&store, 0..1).await;
 }
 
 #[tokio::test(start_paused = true)]
