@@ -82,6 +82,8 @@ pub const POOL_STEPS_MAX: usize = 4;
 pub const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// The largest refusal that is read for its reason.
 pub const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// Memory that is reserved for the announced length of a response. Growing the buffer instead would copy its bytes again.
+pub const RESPONSE_RESERVE_BYTES_MAX: u64 = 8 << 20;
 
 /// The shortest bearer token: 128 bits in hex.
 pub const TOKEN_CHARACTERS_MIN: usize = 32;

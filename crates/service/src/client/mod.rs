@@ -207,7 +207,8 @@ impl Client {
 /// # Errors
 /// [`ClientError::Lost`] when there are more, or the connection ends before.
 pub async fn whole(mut body: Body, max: usize) -> Result<Bytes, ClientError> {
-    let mut whole = BytesMut::new();
+    let announced = hyper::body::Body::size_hint(&body).lower().min(limits::RESPONSE_RESERVE_BYTES_MAX);
+    let mut whole = BytesMut::with_capacity(max.min(announced as usize));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| ClientError::Lost(error.to_string()))?;
         // Trailers are ignored.
