@@ -80,16 +80,15 @@ impl Stripe {
             present[piece.number] = Some(&piece.bytes[..]);
         }
         let piece_len = self.piece_len() as usize;
-        let mut chunk = vec![0_u8; piece_len * self.scheme.data()];
-        let (mut missing, mut gaps) = (Vec::new(), Vec::new());
-        for (number, place) in chunk.chunks_mut(piece_len).enumerate() {
-            if let Some(piece) = present[number] {
-                place.copy_from_slice(piece);
-            } else {
-                missing.push(number);
-                gaps.push(place);
+        let mut chunk = Vec::with_capacity(piece_len * self.scheme.data());
+        for piece in &present[..self.scheme.data()] {
+            match piece {
+                Some(piece) => chunk.extend_from_slice(piece),
+                None => chunk.resize(chunk.len() + piece_len, 0),
             }
         }
+        let (missing, mut gaps): (Vec<_>, Vec<_>) =
+            chunk.chunks_mut(piece_len).enumerate().filter(|(number, _)| present[*number].is_none()).unzip();
         if !missing.is_empty() {
             // All lengths are equal, so a shortage of shards is the only possible error.
             CODERS[&self.scheme].recover(&present, &missing, &mut gaps).map_err(|_| DecodeError::TooFew)?;
@@ -145,16 +144,18 @@ pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
     shards.into_iter().map(Bytes::from).collect()
 }
 
-/// Like [`encode`], but also decodes the chunk again, once from the data shards and once using every parity shard.
+/// Like [`encode`], but also compares the data shards with the chunk, and decodes it using every parity shard.
 /// Wrong parity would otherwise be noticed only after the copies are gone.
 ///
 /// # Errors
 /// When the CPU, the memory or the library is faulty.
 pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Bytes>, DecodeError> {
     let shards = encode(id, scheme, chunk);
-    for first in [0, scheme.parity()] {
-        decode(id, scheme, chunk.len() as u32, shards.iter().enumerate().skip(first).take(scheme.data()))?;
+    let pieces = chunk.chunks(chunk.len().div_ceil(scheme.data()));
+    if !shards.iter().zip(pieces).all(|(shard, piece)| shard.starts_with(piece)) {
+        return Err(DecodeError::Checksum);
     }
+    decode(id, scheme, chunk.len() as u32, shards.iter().enumerate().skip(scheme.parity()))?;
     Ok(shards)
 }
 
