@@ -39,6 +39,9 @@ pub struct Options {
     /// Chunk size in KiB
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(64..=4096))]
     chunk_kib: u32,
+    /// Nodes in each AZ. With one, every read of the replicated cell is local
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
+    nodes_per_az: u8,
     /// Number of concurrent GETs
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
@@ -50,7 +53,7 @@ pub struct Options {
     seconds: u64,
 }
 
-/// A private cell of three nodes with three disks each, and its objects.
+/// A private cell whose nodes have three disks each, and its objects.
 struct FilledCell {
     subject: CellUnderTest,
     objects: LargeObjects,
@@ -61,6 +64,7 @@ impl FilledCell {
     async fn start(options: &Options, erasure: Option<Erasure>) -> anyhow::Result<Self> {
         let declare = |blueprint: &mut Blueprint| {
             blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
+            blueprint.topology.nodes_per_az = options.nodes_per_az.into();
             blueprint.sizes.chunk_bytes = options.chunk_kib << 10;
             blueprint.sizes.extent_bytes = EXTENT_BYTES;
             blueprint.background.grace_seconds = BRISK_GRACE_SECONDS;
@@ -101,7 +105,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 async fn measure(options: &Options) -> anyhow::Result<()> {
     let (erasure, mut targets) = (Erasure::default(), Targets::default());
     let (total, chunk) = (size(options.objects * OBJECT_BYTES), size(u64::from(options.chunk_kib) << 10));
-    println!("{} on three nodes with three disks each; {total} in chunks of {chunk}", erasure.scheme);
+    let nodes = 3 * options.nodes_per_az;
+    println!("{} on {nodes} nodes with three disks each; {total} in chunks of {chunk}", erasure.scheme);
     let coded = FilledCell::start(options, Some(erasure)).await?;
     cost::cpu_time(&coded, &mut targets).await?;
     space::measure(&coded, &mut targets).await?;

@@ -53,8 +53,9 @@ impl Space {
         for disk in &node.disks {
             for entry in std::fs::read_dir(&disk.path).with_context(|| format!("reading {}", disk.path))? {
                 let file = entry?.path();
-                let allocated = machine::disk_bytes(&file);
-                self.allocated += allocated;
+                self.allocated += machine::disk_bytes(&file);
+                // The files of further disks get their names from links in the first directory.
+                let allocated = machine::disk_bytes(&file.read_link().unwrap_or_else(|_| file.clone()));
                 let extent = node.extents.iter().find(|extent| file.ends_with(&extent.extent));
                 if let Some(open) = extent.filter(|extent| extent.state == "open") {
                     self.unwritten += allocated.saturating_sub(open.live + open.dead);
