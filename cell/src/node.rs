@@ -312,7 +312,7 @@ fn with_journals(cell: NodeContext, config: &Config, jobs: &Runner) -> Result<No
 
 /// Coding starts first, because other jobs may read coded chunks.
 fn start_jobs(cell: &NodeContext, config: &Config, maintenance: Jobs, jobs: &Runner) {
-    coding::start(&maintenance.cx, config.file.node, cell.raw_budget, jobs);
+    coding::start(&maintenance.cx, config.file.node, cell.raw_budget, config.blueprint.capacity.bytes_per_second, jobs);
     start_jobs_of_calls(cell, config, jobs);
     maintenance.start(jobs);
 }

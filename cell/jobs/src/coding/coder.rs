@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
     coding::{CodingCommand, Queue},
     record::{BlobId, Segment},
 };
-use bulkhead_cell_limits::coding::{BYTES_PER_SECOND_BUSY, CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
+use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
 use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
 use bulkhead_service::fail_point::FailPoint;
 use futures::StreamExt as _;
@@ -47,6 +47,8 @@ pub struct Coder {
     node: NodeId,
     scheme: Scheme,
     budget: RawBudget,
+    /// The cell's declared throughput, in bytes per second.
+    throughput: u64,
     waiting: Scan,
     failures: Failures,
     throttle: Mutex<Throttle>,
@@ -91,13 +93,14 @@ impl Job for Coder {
 }
 
 impl Coder {
-    pub fn new(cx: Context, node: NodeId, scheme: Scheme, budget: RawBudget) -> Self {
+    pub fn new(cx: Context, node: NodeId, budget: RawBudget, throughput: u64) -> Self {
         let (throttle, failures) = (Mutex::new(Throttle::new(cx.env.clock.now())), Failures::default());
         Self {
             cx,
             node,
-            scheme,
+            scheme: budget.scheme(),
             budget,
+            throughput,
             waiting: Scan::new(Queue::Waiting),
             failures,
             throttle,
@@ -206,8 +209,18 @@ impl Coder {
         stopped.into_inner()
     }
 
+    /// The highest rate of this node in bytes per second, or `None` if only the disks limit it.
+    fn rate_limit(&self, pace: &str) -> Result<Option<u64>, IndexError> {
+        let Context { index, chunks, tenants, .. } = &self.cx;
+        let nodes = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
+        let is_shared = plan::has_space_for_all(&self.budget, index.local().raw_usage()?, nodes);
+        let share = self.throughput / if is_shared { nodes as u64 } else { 1 };
+        let is_gentle = pace == "gentle" || tenants.saturate_node();
+        Ok(plan::rate_limit(is_gentle, tenants.use_node(), writable_disks(chunks), share))
+    }
+
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), Stop> {
-        let Context { index, chunks, tenants, settings, env, grace, .. } = &self.cx;
+        let Context { index, chunks, settings, env, grace, .. } = &self.cx;
         let pace = settings.choice(&CODING, None, None);
         let state = Bytes::new(index.local(), *grace)
             .and_then(|bytes| Ok((need(&bytes, chunk)?, bytes.coding(chunk.blob.into())?)));
@@ -216,8 +229,8 @@ impl Coder {
             Ok(_) => return Err(Stop::Cancelled),
             Err(error) => return Err(Stop::Failed(IndexError::from(error).into())),
         };
-        if pace == "gentle" || tenants.saturate_node() {
-            let pause = at_rate(wanted.len.into(), BYTES_PER_SECOND_BUSY * writable_disks(chunks) as u64);
+        if let Some(rate) = self.rate_limit(pace).map_err(|error| Stop::Failed(error.into()))? {
+            let pause = at_rate(wanted.len.into(), rate);
             let slot = self.throttle.lock().slot(env.clock.now(), pause);
             sleep_until(slot).await;
         }

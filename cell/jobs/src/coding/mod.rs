@@ -28,13 +28,13 @@ use std::{collections::BTreeSet, sync::Arc};
 type Entry = (Timestamp, Segment);
 
 /// Lets the chunk store read coded chunks, and starts both jobs. Does nothing in a replicated cell.
-/// Call this before anything reads or repairs a chunk.
-pub fn start(cx: &Context, node: NodeId, budget: Option<RawBudget>, runner: &Runner) {
+/// Call this before anything reads or repairs a chunk. `throughput` is the blueprint's `capacity.bytes_per_second`.
+pub fn start(cx: &Context, node: NodeId, budget: Option<RawBudget>, throughput: u64, runner: &Runner) {
     let Some(budget) = budget else { return };
     let scheme = budget.scheme();
     cx.figures.scheme.get_or_init(|| scheme);
     cx.chunks.set_layouts(Arc::new(IndexLayouts(cx.index.clone())));
-    runner.start(Coder::new(cx.clone(), node, scheme, budget));
+    runner.start(Coder::new(cx.clone(), node, budget, throughput));
     runner.start(Copies::new(cx.clone(), scheme));
 }
 

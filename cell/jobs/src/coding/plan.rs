@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     PART_BYTES_MAX,
-    coding::{BATCH_BLOBS, BATCH_BYTES},
+    coding::{BATCH_BLOBS, BATCH_BYTES, BYTES_PER_SECOND_BUSY},
 };
 use bulkhead_model::{
     NodeId, Timestamp,
@@ -67,6 +67,15 @@ pub fn assignee(blob: BlobId, nodes: &[NodeId]) -> Option<NodeId> {
     Some(nodes[(hash as usize).checked_rem(nodes.len())?])
 }
 
+/// The highest rate of a node, whose `share` of the cell's declared throughput is also in bytes per second.
+///
+/// Coding needs CPU time and network bandwidth, which the pacing of disks does not notice. While tenants use the node,
+/// it therefore runs only fast enough to keep up with their writes.
+pub fn rate_limit(is_gentle: bool, is_used: bool, disks: usize, share: u64) -> Option<u64> {
+    let floor = BYTES_PER_SECOND_BUSY * disks as u64;
+    if is_gentle { Some(floor) } else { is_used.then(|| floor.max(share)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,6 +86,14 @@ mod tests {
     fn queue(count: usize) -> Vec<Entry> {
         let segment = |number: u64| Segment { blob: u128::from(number).into(), len: 100, chunk_bytes: 100 };
         (1..).map(|number| (Timestamp(number), segment(number))).take(count).collect()
+    }
+
+    #[test]
+    fn coding_beside_tenants_is_limited_but_keeps_up_with_their_declared_throughput() {
+        let floor = 3 * BYTES_PER_SECOND_BUSY;
+        assert_eq!(rate_limit(false, false, 3, 1 << 30), None);
+        assert_eq!([1, 1 << 30].map(|share| rate_limit(false, true, 3, share)), [Some(floor), Some(1 << 30)]);
+        assert_eq!(rate_limit(true, true, 3, 1 << 30), Some(floor));
     }
 
     #[test]

@@ -61,7 +61,7 @@ async fn copies_are_freed_only_after_the_grace_period_and_while_every_shard_exis
     cell.put(0, "intact", body.clone()).await.expect("stored");
     until("all copies are made", &cell.nodes[0], || records(&cell).0.len() == 9).await;
 
-    let coder = |cx: Context| Coder::new(cx.clone(), cx.chunks.node(), SCHEME, RawBudget::new(SCHEME, 1 << 40));
+    let coder = |cx: Context| Coder::new(cx.clone(), cx.chunks.node(), RawBudget::new(SCHEME, 1 << 40), 1 << 30);
     let errors = step_all(&cell, coder).await;
     assert!(!errors.is_empty() && errors.iter().all(|error| error.contains(&lost.to_string())), "{errors:?}");
     step_all(&cell, |cx| Copies::new(Context { grace: Duration::from_secs(3_600), ..cx }, SCHEME)).await;

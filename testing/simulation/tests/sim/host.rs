@@ -469,7 +469,7 @@ impl Boot {
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::runner(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
-        bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, &runner);
+        bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, blueprint.capacity.bytes_per_second, &runner);
         let scrub_file = self.dir.join(SCRUB_FILE);
         let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
         Jobs {
