@@ -119,7 +119,9 @@ pub fn unsent(view: &dyn Reader, account: AccountId, from: Position) -> Result<U
             if changes.len() >= UNSENT_PER_CALL {
                 break 'entries;
             }
-            changes.extend(describe(view, entry, row)?.filter(|_| !entry.is_relocation));
+            if !entry.is_relocation || copy::is_message(keys::family(row.family)?, &row.key) {
+                changes.extend(describe(view, entry, row)?);
+            }
             done += 1;
         }
         (next, done) = (number + 1, 0);

@@ -9,10 +9,10 @@ use super::{
     put_large,
     replicas::replicated,
 };
+use bulkhead_cell_admin::moves::standby::unsent;
 use bulkhead_cell_index::{
     coding::Due,
     command::{BucketChange, Command, Done, ExpiredItem, ObjectChange, PutObject},
-    feed::{self, FeedPage},
     keys,
     lifecycle::{Filter, Rule, TransitionMinimum},
     record::{BucketId, Layout, Object},
@@ -110,13 +110,14 @@ fn a_transition_reaches_a_copy_without_its_data_and_is_no_unsent_write() {
     from.must(create(1, key(1, "root")));
     let put = PutObject { encryption: Some(by_key(1)), ..from.large(bucket, "k", 1, LEN) };
     from.must(Command::PutObject(put));
+    subscribe(&mut from, bucket);
     let mut copier = Copier::begin(&mut from, &mut to, 2, None);
     copier.catch_up(&from, &mut to);
     let copied = object(&to, "k");
-    let (next, _) = residence::of(&to.store, account(1)).expect("memory").position.feed.expect("it follows the feed");
+    let position = residence::of(&to.store, account(1)).expect("memory").position;
     assert!(transition(&mut from, "k", |_| {}));
-    let unsent = feed::read(&from.store, account(1), next, 1 << 20).expect("memory");
-    assert!(matches!(unsent, FeedPage::Entries(entries) if entries.len() == 1 && entries[0].1.is_relocation));
+    let changes = unsent(&from.store, account(1), position).expect("the feed is kept").changes;
+    assert_eq!(changes.iter().map(|change| &change.what).collect::<Vec<_>>(), ["message written"], "only its event");
     copier.catch_up(&from, &mut to);
     assert_eq!(object(&to, "k"), Object { headers: copied.headers.with_class(COLD), ..copied });
 }
