@@ -37,7 +37,7 @@ pub struct Options {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=512))]
     objects: u64,
     /// Chunk size in KiB
-    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(64..=4096))]
+    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(64..=8192))]
     chunk_kib: u32,
     /// Nodes in each AZ. With one, every read of the replicated cell is local
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
@@ -66,7 +66,7 @@ impl FilledCell {
             blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.topology.nodes_per_az = options.nodes_per_az.into();
             blueprint.sizes.chunk_bytes = options.chunk_kib << 10;
-            blueprint.sizes.extent_bytes = EXTENT_BYTES;
+            blueprint.sizes.extent_bytes = EXTENT_BYTES.max(4 * u64::from(blueprint.sizes.chunk_bytes));
             blueprint.background.grace_seconds = BRISK_GRACE_SECONDS;
             if let Some(erasure) = erasure {
                 blueprint.redundancy = Redundancy::Erasure(erasure);
