@@ -124,3 +124,26 @@ async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipE
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{hosts::apply::tests::serving, provision::blueprints::built_in, testing::World};
+    use bulkhead_model::Blueprint;
+
+    #[tokio::test]
+    async fn a_serving_host_is_needed_by_a_coded_cell_without_shards_in_other_azs() {
+        let (world, mut host) = (World::start().await, serving().0.remove(0));
+        let id: CellId = "c1".parse().expect("a label");
+        let mut cells = [(id.clone(), world.record("c1"))];
+        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, None, "the cell is replicated");
+
+        let coded = built_in("dev-coded").expect("built in");
+        std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
+        cells[0].1.blueprint = "dev-coded".into();
+        cells[0].1.blueprint_hash = Blueprint::parse(coded).expect("valid").hash();
+        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, Some(id));
+        host.report = None;
+        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, None, "the node is already down");
+    }
+}

@@ -142,7 +142,7 @@ fn hosts_of_two_azs_are_never_out_together() {
 }
 
 /// Hosts 1 to 3, each with a ready node of the cell whose configuration has changed.
-fn serving() -> (Vec<Seen>, Cell) {
+pub fn serving() -> (Vec<Seen>, Cell) {
     let seen = |n| {
         let process =
             ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
