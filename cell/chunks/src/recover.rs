@@ -170,8 +170,9 @@ fn seal(extent: &Extent, scanned: &Scanned) -> ExtentState {
     }
 }
 
-/// Of two records of a chunk, the one in the younger extent counts if it is intact. That is the later record, unless a
-/// nearly full disk shared an older open extent. Both have the same bytes, so compaction then only repeats a move.
+/// Adds an extent's records to the index. If a chunk has two records, the one in the newer extent is used unless it is
+/// damaged. On a nearly full disk, compaction may have moved the chunk to an older extent that was still open. The
+/// original record is then used, which is harmless: both have the same bytes, and compaction moves the chunk again.
 fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &mut Recovered) {
     let id = held.extent.id;
     index.add_extent(held);

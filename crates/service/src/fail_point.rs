@@ -50,14 +50,6 @@ pub enum FailPoint {
     MoveFenced,
     /// A step of a backup or of a restore from one was taken, and the next one was not.
     BackupStep,
-    /// The shards of one chunk are durable, but its blob may have further chunks.
-    ChunkCoded,
-    /// All shards of some blobs are durable, but the index has not recorded that.
-    ShardsStored,
-    /// The leader has found all shards of some blobs, but has not dropped their copies.
-    ShardsSurveyed,
-    /// The index has dropped the copies of a blob, but this node has not freed its own.
-    CopiesDropped,
 }
 
 /// Why a process does not start.
@@ -78,7 +70,7 @@ struct Armed {
 }
 
 impl FailPoint {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 17] = [
         Self::LogAppended,
         Self::LogSynced,
         Self::LogPurged,
@@ -96,10 +88,6 @@ impl FailPoint {
         Self::MoveStep,
         Self::MoveFenced,
         Self::BackupStep,
-        Self::ChunkCoded,
-        Self::ShardsStored,
-        Self::ShardsSurveyed,
-        Self::CopiesDropped,
     ];
 
     /// The name in the variable.
@@ -122,10 +110,6 @@ impl FailPoint {
             Self::MoveStep => "move-step",
             Self::MoveFenced => "move-fenced",
             Self::BackupStep => "backup-step",
-            Self::ChunkCoded => "chunk-coded",
-            Self::ShardsStored => "shards-stored",
-            Self::ShardsSurveyed => "shards-surveyed",
-            Self::CopiesDropped => "copies-dropped",
         }
     }
 

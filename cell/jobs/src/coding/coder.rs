@@ -21,7 +21,6 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, INTERVAL, MEMORY_BYTES, RETRY_PAUSE};
 use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
-use bulkhead_service::fail_point::FailPoint;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
@@ -163,7 +162,6 @@ impl Coder {
             }
         }
         if !complete.is_empty() {
-            FailPoint::ShardsStored.pass();
             // If the commit fails, these blobs come first again. Otherwise uncounted shards would accumulate.
             let next = self.waiting.next.take();
             commit(&self.cx, CodingCommand::MarkCoded(complete)).await?;
@@ -236,7 +234,6 @@ impl Coder {
         }
         let coded = chunks.code(wanted, self.scheme, Class::Background, env.clock.now() + CHUNK_TIMEOUT).await;
         coded.map_err(|error| Stop::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
-        FailPoint::ChunkCoded.pass();
         Ok(())
     }
 }

@@ -16,7 +16,6 @@ use bulkhead_cell_limits::{
     coding::{INTERVAL, PAGE_ENTRIES, SURVEY_CHUNKS},
 };
 use bulkhead_model::erasure::Scheme;
-use bulkhead_service::fail_point::FailPoint;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 pub struct Copies {
@@ -67,7 +66,6 @@ impl Copies {
         let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
         for (_, segment) in &entries {
             if bytes.verdicts(segment.blob)?.copies == Verdict::Free {
-                FailPoint::CopiesDropped.pass();
                 let freed = self.cx.chunks.local().free(&chunks_of(segment).collect::<Vec<_>>());
                 self.freed += freed.chunks;
                 self.cx.figures.freed(freed);
@@ -94,7 +92,6 @@ impl Copies {
         if complete.is_empty() || !is_current {
             return Ok(false);
         }
-        FailPoint::ShardsSurveyed.pass();
         commit(&self.cx, CodingCommand::DropCopies(complete)).await?;
         Ok(true)
     }

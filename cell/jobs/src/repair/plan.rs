@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub enum Need {
     /// It is referenced: make the copy.
     Copy(RepairRequest),
-    /// It may still be referenced, or is a shard of a blob that is being coded: ask again later.
+    /// The index cannot tell yet, for example because the blob is still being uploaded or coded. Ask again later.
     Later,
     /// Nobody needs it.
     Nothing,

@@ -113,14 +113,14 @@ pub static COMPACTION: Setting = Setting {
      eager does so even when the disk is busy.",
 };
 
-/// Only cells of the blueprint `dev` follow it: a short day deletes a tenant's objects too early.
+/// Only cells of the blueprints `dev` and `dev-coded` follow it: a short day deletes a tenant's objects too early.
 pub static LIFECYCLE_DAY: Setting = Setting {
     name: "cell.lifecycle-day-seconds",
     kind: Kind::Number { min: 1, max: 86_400, unit: "seconds", default: 86_400 },
     critical: true,
     reader: Reader::Cells,
     per_account: false,
-    about: "Length of a day for lifecycle rules, for testing. Applies only to cells with the dev blueprint.",
+    about: "Length of a day for lifecycle rules, for testing. Applies only to the dev and dev-coded blueprints.",
 };
 
 pub static BUCKETS_WITH_ACLS: Setting = Setting {
