@@ -196,6 +196,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/claims/settle", post(cell::settle_claim))
         .route("/admin/v1/destinations/check", post(destinations::check))
         .route("/admin/v1/members", post(members::add))
+        .route("/admin/v1/scrub", post(members::scrub))
         .route("/admin/v1/voters", put(members::set_voters))
         .route("/admin/v1/accounts/{account}", put(accounts::put).get(accounts::show).delete(accounts::delete))
         .route("/admin/v1/accounts/{account}/document", put(accounts::put_document))

@@ -163,7 +163,7 @@ fn census_of(census: &Census) -> CensusStorage {
 }
 
 fn scrub_of(scrub: &Scrub) -> ScrubStorage {
-    let Scrub { whole_since, began, read, of, damaged } = *scrub;
+    let Scrub { whole_since, began, read, of, damaged, .. } = *scrub;
     ScrubStorage { whole_since, began, read, of, damaged }
 }
 

@@ -3,7 +3,7 @@
 use crate::redundancy::Redundancy;
 pub use crate::redundancy::RepairOutlook;
 use bulkhead_cell_chunks::{Emptied, Freed, Topology};
-use bulkhead_model::{Timestamp, api::cell::QueueSurvey, erasure::Scheme};
+use bulkhead_model::{NodeId, Timestamp, api::cell::QueueSurvey, erasure::Scheme};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -47,6 +47,8 @@ pub struct Scrub {
     pub of: u64,
     /// Damaged chunks found.
     pub damaged: u64,
+    /// The last [request](Figures::request_scrub) for which a pass has finished.
+    pub finished_request: Option<NodeId>,
 }
 
 /// Repair: the making of missing copies.
@@ -80,6 +82,7 @@ pub struct Figures {
     now: Mutex<Snapshot>,
     /// The cell's nodes when the last complete census began.
     covered: Mutex<Option<Arc<Topology>>>,
+    pub(crate) scrub_request: Mutex<Option<NodeId>>,
     pub(crate) redundancy: Mutex<Redundancy>,
     /// Notified when the census has queued missing copies.
     pub(crate) found_missing: Arc<Notify>,
@@ -135,6 +138,12 @@ impl Figures {
 
     pub fn scrub(&self, change: impl FnOnce(&mut Scrub)) {
         change(&mut self.now.lock().scrub);
+    }
+
+    /// Requests one pass of scrub at full speed before `new_node` replaces a node. Returns whether it has finished.
+    pub fn request_scrub(&self, new_node: NodeId) -> bool {
+        *self.scrub_request.lock() = Some(new_node);
+        self.now.lock().scrub.finished_request == Some(new_node)
     }
 
     pub fn repaired(&self, bytes: u32) {

@@ -11,6 +11,11 @@ use tokio::time::{Instant, timeout_at};
 pub trait DiskJob: Send + 'static {
     /// Does the next piece of work. Returns the pause before the one after it.
     fn step(&mut self) -> impl Future<Output = Result<Duration, String>> + Send;
+
+    /// Whether to end the current pause early. Checked at least every [`DISK_JOBS_INTERVAL`].
+    fn is_woken(&self) -> bool {
+        false
+    }
 }
 
 struct Worker<J> {
@@ -108,7 +113,7 @@ impl<J: DiskJob> Worker<J> {
 
     fn start_if_due(self, now: Instant) -> Self {
         let state = match self.state {
-            State::Pausing(mut job, due) if due <= now => {
+            State::Pausing(mut job, due) if due <= now || job.is_woken() => {
                 let step = async move {
                     let outcome = job.step().await;
                     (job, outcome)

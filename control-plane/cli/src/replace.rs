@@ -6,7 +6,10 @@ use crate::{
     limits::REPLACE_WAIT_SECONDS,
     progress::{Amount, Progress},
 };
-use bulkhead_control_plane::{cells::rules::troubles::CANNOT_GO_ON, limits::POLL_PAUSE};
+use bulkhead_control_plane::{
+    cells::rules::{replacement::VERIFYING, troubles::CANNOT_GO_ON},
+    limits::POLL_PAUSE,
+};
 use bulkhead_model::{
     CellId, NodeId,
     api::control_plane::{ReplaceStep, Replacement},
@@ -91,8 +94,12 @@ pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: 
         display.draw(&format!("Replacing node {id}-{}", replacement.old), Amount::Unknown);
         if let Some(number) = cell.operation {
             let operation = api.call(operations::SHOW.of(&number)).await?;
-            let last =
-                operation.steps.into_iter().last().map(|step| step.what).filter(|what| what.starts_with(CANNOT_GO_ON));
+            let last = operation
+                .steps
+                .into_iter()
+                .last()
+                .map(|step| step.what)
+                .filter(|what| what.starts_with(CANNOT_GO_ON) || what.starts_with(VERIFYING));
             if let Some(what) = last.filter(|what| trouble.replace(what.clone()).as_ref() != Some(what)) {
                 display.log(clock.wall(), &format!("The replacement {what}"));
             }

@@ -5,7 +5,7 @@ use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAM
 use bulkhead_model::{
     CellId, NodeId,
     api::{
-        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk},
+        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk, ScrubProgress, ScrubRequest},
         control_plane::CellNodeStorage,
     },
 };
@@ -15,6 +15,15 @@ use std::net::SocketAddr;
 impl Cells {
     pub async fn add_disk(&self, cell: &CellId, node: SocketAddr, body: &AddDisk) -> Result<NodeDisk, CellError> {
         self.on_node(cell, node, Method::POST, "/admin/v1/disks", Some(body)).await
+    }
+
+    pub async fn scrub(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        body: &ScrubRequest,
+    ) -> Result<ScrubProgress, CellError> {
+        self.on_node(cell, node, Method::POST, "/admin/v1/scrub", Some(body)).await
     }
 
     pub async fn replace_disk(

@@ -12,7 +12,7 @@ use bulkhead_cell_chunks::{ChunkId, ChunkStore, DiskStore, Health, extent::Exten
 use bulkhead_cell_limits::{
     SCRUB_BYTES_PER_SECOND_MAX, SCRUB_IDLE_BYTES_PER_SECOND, SCRUB_SAVE_INTERVAL, SCRUB_TIMEOUT,
 };
-use bulkhead_model::Timestamp;
+use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{
@@ -44,6 +44,7 @@ impl Shared {
         let all: Vec<_> = disks.map(|disk| self.counts.lock().get(disk.path()).cloned().unwrap_or_default()).collect();
         self.figures.scrub(|total| {
             total.whole_since = all.iter().map(|disk| disk.whole_since).min().flatten();
+            total.finished_request = all.iter().map(|disk| disk.finished_request).min().flatten();
             total.began = all.iter().filter_map(|disk| disk.began).min();
             total.read = all.iter().map(|disk| disk.read).sum();
             total.of = all.iter().map(|disk| disk.of).sum();
@@ -74,12 +75,14 @@ pub struct DiskScrub {
     /// `None` until the file was read.
     saved: Option<Saved>,
     pass: Option<Pass>,
+    /// The last [request](Figures::request_scrub) for which a pass has begun.
+    request: Option<NodeId>,
 }
 
 impl DiskJob for DiskScrub {
     /// Lists one extent or reads one chunk.
     async fn step(&mut self) -> Result<Duration, String> {
-        let Some(mut pass) = self.pass.take() else { return Ok(self.begin().await) };
+        let Some(mut pass) = self.pass.take().filter(|_| !self.is_woken()) else { return Ok(self.begin().await) };
         let outcome = match (pass.chunks.front().copied(), pass.extents.front().copied()) {
             (Some(next), _) => self.read(&mut pass, next).await,
             (None, Some(extent)) => self.list(&mut pass, extent).await,
@@ -89,11 +92,15 @@ impl DiskJob for DiskScrub {
         self.pass = Some(pass);
         outcome
     }
+
+    fn is_woken(&self) -> bool {
+        *self.shared.figures.scrub_request.lock() != self.request
+    }
 }
 
 impl DiskScrub {
     pub fn new(shared: Arc<Shared>, disk: Arc<DiskStore>) -> Self {
-        Self { shared, disk, saved: None, pass: None }
+        Self { shared, disk, saved: None, pass: None, request: None }
     }
 
     /// Begins or resumes a pass if one is due. Returns the pause before the next step.
@@ -106,7 +113,11 @@ impl DiskScrub {
         let saved = self.saved.clone().unwrap_or_default();
         self.count(|counts| counts.whole_since = saved.whole_since);
         let (now, wall) = (env.clock.now(), env.clock.wall());
-        let pause = until_next(&saved, *period, wall);
+        let request = *self.shared.figures.scrub_request.lock();
+        let is_requested = std::mem::replace(&mut self.request, request) != request;
+        // A requested pass starts now, from the first extent, and is not spread over the period.
+        let (saved, period) = if is_requested { (Saved::default(), Duration::ZERO) } else { (saved, *period) };
+        let pause = until_next(&saved, period, wall);
         if !pause.is_zero() {
             return pause;
         }
@@ -117,7 +128,7 @@ impl DiskScrub {
         let extents = figures.extents.iter().map(|extent| extent.id);
         self.pass = Some(Pass {
             began,
-            until: now + (*period / 2).saturating_sub(spent),
+            until: now + (period / 2).saturating_sub(spent),
             extents: extents.filter(|id| resume_after.is_none_or(|(first, _)| *id >= first)).collect(),
             chunks: VecDeque::new(),
             resume_after,
@@ -163,6 +174,7 @@ impl DiskScrub {
         let pause = until_next(&saved, self.shared.period, self.shared.env.clock.wall());
         self.save(saved).await;
         self.count(|counts| (counts.began, counts.whole_since) = (None, Some(began)));
+        self.count(|counts| counts.finished_request = self.request);
         pause
     }
 

@@ -5,7 +5,7 @@ use crate::{
     cells::{
         read,
         rules::{
-            replacement::{Action, Seen},
+            replacement::{Action, Seen, VERIFYING},
             troubles::CANNOT_GO_ON,
         },
     },
@@ -16,8 +16,8 @@ use crate::{
 use bulkhead_model::{
     CellId, NodeId,
     api::{
-        cell::{Member, NodeStatus, Voters},
-        control_plane::{CellNode, OperationState, Replacement},
+        cell::{Member, NodeStatus, ScrubRequest, Voters},
+        control_plane::{CellNode, OperationState, ReplaceStep, Replacement},
     },
 };
 use futures::future::join_all;
@@ -39,6 +39,16 @@ impl CellKeeper {
         let old = cell.nodes.iter().find(|node| node.node == replacement.old);
         let stays = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
         let stay: Vec<&CellNode> = cell.nodes.iter().filter(stays).chain([new]).collect();
+        let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
+        let is_old_lost = lost.is_some_and(|lost| (lost.cell_created, lost.node) == (cell.created, replacement.old));
+        let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
+        let (step, protects_shards) = (replacement.step, scheme.is_some() && !is_old_lost);
+        // The order matters: a bad shard is first unverified, then missing, and then possibly lost instead.
+        let verified = if protects_shards && step == ReplaceStep::Joining {
+            self.scrub(id, &stay, new.node).await
+        } else {
+            Vec::new()
+        };
         let asked = stay.iter().map(|node| async { (node.node, self.ask(id, node).await) });
         let (nodes, old_says) = futures::future::join(join_all(asked), async {
             match old {
@@ -48,12 +58,56 @@ impl CellKeeper {
         })
         .await;
         let old_runs = self.provisioner.nodes.may_run(Of { id, cell }, replacement.old, old_says.is_some())?;
-        let (old, step) = (replacement.old, replacement.step);
-        let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
-        let is_old_lost = lost.is_some_and(|lost| (lost.cell_created, lost.node) == (cell.created, old));
-        let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
-        let seen = Seen { old, new, step, old_runs, is_old_lost, nodes: &nodes, old_says: old_says.as_ref(), scheme };
+        let has_lost_chunks = if protects_shards && step == ReplaceStep::Repairing {
+            self.has_lost_chunks(id, cell, &nodes).await?
+        } else {
+            None
+        };
+        let seen = Seen {
+            old: replacement.old,
+            new,
+            step,
+            old_runs,
+            is_old_lost,
+            nodes: &nodes,
+            old_says: old_says.as_ref(),
+            scheme,
+            verified: &verified,
+            has_lost_chunks,
+        };
         self.act(id, cell, replacement, &seen).await
+    }
+
+    /// Asks the nodes to verify their chunks before `new` takes over. Returns those that have finished.
+    async fn scrub(&self, id: &CellId, nodes: &[&CellNode], new: NodeId) -> Vec<NodeId> {
+        let request = ScrubRequest { new_node: new };
+        let answers = join_all(nodes.iter().map(|node| self.cells.scrub(id, node.admin, &request))).await;
+        let mut verified = Vec::new();
+        for (node, answer) in nodes.iter().zip(answers) {
+            match answer {
+                Ok(answer) => verified.extend(answer.finished.then_some(node.node)),
+                Err(error) => tracing::debug!(cell = %id, node = %node.node, %error, "cannot request a scrub"),
+            }
+        }
+        verified
+    }
+
+    /// Whether a node that is up has found no source for a chunk. `None` during repair, or if one does not answer.
+    async fn has_lost_chunks(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        nodes: &[(NodeId, Option<NodeStatus>)],
+    ) -> Result<Option<bool>, StepError> {
+        let mut up = Vec::new();
+        for status in nodes.iter().filter_map(|(_, says)| says.as_ref()).filter(|status| !status.wiped) {
+            if status.missing_copies != Some(0) {
+                return Ok(None);
+            }
+            up.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
+        }
+        let answers = self.cells.storage(id, &up).await?;
+        Ok(answers.into_iter().try_fold(false, |found, answer| Some(found || answer.storage.ok()?.without_source > 0)))
     }
 
     async fn plan_replacement(
@@ -82,17 +136,17 @@ impl CellKeeper {
         };
         tracing::debug!(cell = %id, old = %replacement.old, new = %new.node, ?action, "a node is being replaced");
         match action {
-            Action::WaitFor(down) if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall() => {
-                let what = format!(
-                    "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. \
-                     Start each node, or if its data is lost, run: bulkhead node replace {id}-{} \
-                     --lost",
-                    listed(id, &down),
-                    down[0]
-                );
-                self.note_once(cell, &what).await?;
+            Action::Wait(_)
+            | Action::WaitFor(_)
+            | Action::WaitForScrub
+            | Action::WaitForShards
+            | Action::KeepOldData => {
+                if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall()
+                    && let Some(what) = advice(id, seen.old, &action)
+                {
+                    self.note_once(cell, &what).await?;
+                }
             }
-            Action::Wait(_) | Action::WaitFor(_) => {}
             Action::Add { leader } => {
                 let member = Member { node: new.node, az: new.az.clone(), peer: new.peer };
                 self.cells.add_member(id, admin_of(leader), &member).await?;
@@ -126,6 +180,41 @@ impl CellKeeper {
     async fn ask(&self, id: &CellId, node: &CellNode) -> Option<NodeStatus> {
         let status = self.cells.status(id, node.admin).await.ok()?;
         (status.cell == *id && status.node == node.node).then_some(status)
+    }
+}
+
+/// The message that tells an operator why the replacement of `old` is waiting.
+fn advice(id: &CellId, old: NodeId, action: &Action) -> Option<String> {
+    let declare_lost = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
+    match action {
+        Action::WaitFor(down) => Some(format!(
+            "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. \
+             Start each node, or if its data is lost, {}",
+            listed(id, down),
+            declare_lost(down[0])
+        )),
+        Action::WaitForScrub => Some(format!(
+            "{VERIFYING} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is lost, {}",
+            declare_lost(old)
+        )),
+        Action::WaitForShards => Some(format!(
+            "{CANNOT_GO_ON} because other nodes are down or lack shards, so those on node {id}-{old} may be needed. \
+             Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To give up \
+             the node's shards, {}",
+            declare_lost(old)
+        )),
+        Action::KeepOldData => Some(format!(
+            "{CANNOT_GO_ON} because some chunks cannot be rebuilt, and the disks of node {id}-{old} may hold their \
+             shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish anyway and \
+             give up the node's data, {}",
+            declare_lost(old)
+        )),
+        Action::Wait(_)
+        | Action::Add { .. }
+        | Action::SetVoters { .. }
+        | Action::StopOld
+        | Action::Move(_)
+        | Action::Finish => None,
     }
 }
 

@@ -3,5 +3,7 @@
 pub mod disks;
 pub mod margin;
 pub mod replacement;
+#[cfg(test)]
+mod replacement_shard_tests;
 pub mod stamping;
 pub mod troubles;

@@ -10,6 +10,9 @@
 //!
 //! Other nodes may be down, as after the loss of an AZ. Each AZ holds one copy of every chunk, so a node that does not answer is not needed while some AZ is
 //! complete: all of its nodes answer and lack nothing. In a coded cell, such nodes must also hold enough shards.
+//!
+//! Shards are rebuilt without the old node. Joining therefore ends only when the other nodes of a coded cell have
+//! verified their shards and repaired enough of them.
 
 use bulkhead_model::{
     NodeId,
@@ -24,6 +27,9 @@ use std::collections::BTreeSet;
 
 use super::margin::{Gap, is_decodable};
 use crate::limits::CAUGHT_UP_ENTRIES;
+
+/// The beginning of the operation's step during [`Action::WaitForScrub`]. `bulkhead node replace` prints that step.
+pub const VERIFYING: &str = "waits for the other nodes to verify their shards";
 
 /// Whether a replacement may go from one step to another.
 pub fn may_become(from: ReplaceStep, to: ReplaceStep) -> bool {
@@ -49,6 +55,10 @@ pub struct Seen<'a> {
     pub old_says: Option<&'a NodeStatus>,
     /// `None` if the cell only replicates.
     pub scheme: Option<Scheme>,
+    /// The nodes that had finished a scrub for this replacement before they reported their status.
+    pub verified: &'a [NodeId],
+    /// Whether a node that is up knows of a chunk that cannot be rebuilt. `None` if unknown.
+    pub has_lost_chunks: Option<bool>,
 }
 
 /// The next action.
@@ -57,6 +67,12 @@ pub enum Action {
     Wait(String),
     /// Like `Wait`, but an operator may have to act: these nodes are down, and may be needed.
     WaitFor(Vec<NodeId>),
+    /// Some nodes have not verified their shards yet.
+    WaitForScrub,
+    /// The old node does not serve, and the others may have too few shards without its disks.
+    WaitForShards,
+    /// Some chunks cannot be rebuilt, and the old node's disks may have their shards.
+    KeepOldData,
     /// The leader adds the new node as a learner.
     Add {
         leader: NodeId,
@@ -92,6 +108,17 @@ impl Seen<'_> {
         if behind > CAUGHT_UP_ENTRIES {
             return Action::Wait(format!("the new node is {} behind", text::count(behind, "entry")));
         }
+        if self.protects_shards() {
+            if self.staying().any(|status| !self.verified.contains(&status.node)) {
+                return Action::WaitForScrub;
+            }
+            if !self.has_all_data(leader) {
+                if !self.old_serves() {
+                    return Action::WaitForShards;
+                }
+                return self.wait_for_down().unwrap_or_else(|| wait("shards are missing"));
+            }
+        }
         Action::Move(ReplaceStep::Swapping)
     }
 
@@ -101,14 +128,16 @@ impl Seen<'_> {
             // Somebody may have started the old node again by hand.
             return if self.old_runs { Action::StopOld } else { Action::Move(ReplaceStep::Repairing) };
         }
+        if self.protects_shards() && !self.old_serves() && !self.has_all_data(leader) {
+            return Action::WaitForShards;
+        }
         if !self.old_runs {
             return self.swap(leader);
         }
         let wait = match self.old_says {
             // A serving node is not stopped while the cell needs it or its copies.
             Some(old) if !old.wiped => {
-                let staying = self.up().filter(|status| status.node != self.new.node);
-                self.wait_for_down().or_else(|| self.not_ready()).or_else(|| lacking(staying))
+                self.wait_for_down().or_else(|| self.not_ready()).or_else(|| lacking(self.staying()))
             }
             // A node that does not answer may still vote, and may hold the last copy of a chunk.
             None if !self.is_old_lost && !self.has_all_data(leader) => {
@@ -140,7 +169,25 @@ impl Seen<'_> {
         if !self.up().all(|status| self.is_swapped(status)) {
             return wait("some nodes do not know the new member yet");
         }
-        lacking(self.up()).unwrap_or(Action::Finish)
+        lacking(self.up()).unwrap_or_else(|| match self.has_lost_chunks {
+            None if self.protects_shards() => wait("the cell has not reported yet whether chunks are lost"),
+            Some(true) if self.protects_shards() => Action::KeepOldData,
+            Some(_) | None => Action::Finish,
+        })
+    }
+
+    /// Whether the old node may have shards that no operator has given up.
+    fn protects_shards(&self) -> bool {
+        self.scheme.is_some() && !self.is_old_lost
+    }
+
+    fn old_serves(&self) -> bool {
+        self.old_runs && self.old_says.is_some_and(|old| !old.wiped)
+    }
+
+    /// The nodes that are up, other than the new one.
+    fn staying(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.up().filter(|status| status.node != self.new.node)
     }
 
     fn wanted(&self) -> BTreeSet<NodeId> {
@@ -291,6 +338,8 @@ pub mod tests {
             nodes: &nodes,
             old_says: old.as_ref(),
             scheme: None,
+            verified: &[],
+            has_lost_chunks: None,
         }
         .decide()
     }
@@ -362,8 +411,19 @@ pub mod tests {
         let voters: Vec<u64> = if is_swapped { (2..=10).collect() } else { (1..=9).collect() };
         let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(status(node, 9, &voters, &[])))).collect();
         let new = CellNode { node: NodeId(10), az: az(), s3: any(), admin: any(), peer: any() };
-        Seen { old: OLD, new: &new, step, old_runs: !is_swapped, is_old_lost, nodes: &nodes, old_says: None, scheme }
-            .decide()
+        Seen {
+            old: OLD,
+            new: &new,
+            step,
+            old_runs: !is_swapped,
+            is_old_lost,
+            nodes: &nodes,
+            old_says: None,
+            scheme,
+            verified: &[],
+            has_lost_chunks: None,
+        }
+        .decide()
     }
 
     fn without(down: &[u64]) -> impl Fn(NodeStatus) -> Option<NodeStatus> {

@@ -41,9 +41,10 @@
 //! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationChecked`] |
 //! | `POST /admin/v1/claims/settle` | [`SettleClaim`] | [`ClaimSettled`] |
 //! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: the node follows without a vote |
-//! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent |
+//! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent. `400` if the AZs of a coded cell would change |
+//! | `POST /admin/v1/scrub` | [`ScrubRequest`] | [`ScrubProgress`] of this node; idempotent |
 //!
-//! Calls other than `status`, `storage`, `load`, `jobs` and those of the quarantine are answered after commit. `members` and `voters` go to the
+//! Calls other than `status`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine are answered after commit. `members` and `voters` go to the
 //! leader, which every node names in its status; other nodes answer them with `409`. Any node takes the other calls.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -383,6 +384,21 @@ pub struct ScrubStorage {
     pub read: u64,
     pub of: u64,
     pub damaged: u64,
+}
+
+/// Asks a node to verify all its chunks now, once for each replacement. A node that restarts begins again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ScrubRequest {
+    /// Identifies the replacement.
+    pub new_node: NodeId,
+}
+
+/// The answer to a [`ScrubRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ScrubProgress {
+    /// Every chunk has been read since the first request, and the damaged ones were queued for repair.
+    pub finished: bool,
 }
 
 /// Creates or updates an account.
