@@ -1,14 +1,20 @@
 //! Measures the disk space of coded objects after their copies have been freed.
 
 use super::{FilledCell, Targets};
-use crate::{clock, limits::SPACE_TIMEOUT, machine};
+use crate::{
+    clock,
+    limits::{LOOK, SPACE_TIMEOUT},
+    machine,
+};
 use anyhow::Context as _;
-use bulkhead_model::{api::cell::NodeStorage, text};
-use std::time::Duration;
+use bulkhead_model::{
+    api::cell::{CodingFigures, NodeStorage},
+    text,
+};
 
 const RAW_RATIO_MAX: f64 = 1.85;
-/// Compaction has finished if nothing changes for this long, which is three times its interval.
-const QUIET: Duration = Duration::from_secs(15);
+/// The most that the header and the padding add to a record.
+const RECORD_OVERHEAD_BYTES: u64 = 4_608;
 
 /// Bytes on all nodes.
 #[derive(Default, PartialEq, Eq)]
@@ -26,14 +32,16 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow:
     let mut space = Space::default();
     loop {
         let earlier = std::mem::take(&mut space);
-        for node in cell.subject.storage().await? {
-            space.add_node(&node)?;
+        let nodes = cell.subject.storage().await?;
+        for node in &nodes {
+            space.add_node(node)?;
         }
-        if space == earlier && space.live < 3 * stored {
+        // The files are measured after the nodes have answered, so two rounds must agree.
+        if space == earlier && is_reclaimed(&nodes, space.live) {
             break;
         }
-        anyhow::ensure!(clock::now() < deadline, "the copies were not freed: {} are live", text::bytes(space.live));
-        tokio::time::sleep(QUIET).await;
+        anyhow::ensure!(clock::now() < deadline, "the copies were not reclaimed: {} are live", text::bytes(space.live));
+        tokio::time::sleep(LOOK).await;
     }
     let used = space.allocated - space.unwritten;
     let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::bytes);
@@ -45,6 +53,16 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow:
     );
     targets.check(ratio <= RAW_RATIO_MAX, result);
     Ok(())
+}
+
+/// Whether all copies have been freed, and their extents removed. Copies and shards do not share extents.
+fn is_reclaimed(nodes: &[NodeStorage], live: u64) -> bool {
+    let overhead: u64 = nodes.iter().map(|node| node.chunks * RECORD_OVERHEAD_BYTES).sum();
+    let is_freed =
+        |coding: &CodingFigures| coding.waiting_bytes + coding.coded_bytes == 0 && live <= coding.raw_bytes + overhead;
+    nodes.iter().all(|node| node.coding.as_ref().is_some_and(is_freed))
+        && nodes.iter().all(|node| node.trash.extents == 0)
+        && nodes.iter().flat_map(|node| &node.extents).all(|extent| extent.live > 0 || extent.dead == 0)
 }
 
 impl Space {
