@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result};
 use bulkhead_cell_chunks::{
     ChunkId,
     erasure::{decode, encode, encode_verified},
-    payload::Payload,
 };
 use bulkhead_model::erasure::Scheme;
 use bulkhead_service::env::Rng;
@@ -33,7 +32,7 @@ fn main() -> Result<()> {
         for len in [512_u32 << 10, 4 << 20] {
             let coding = rate(|| {
                 for chunk in data.chunks(len as usize) {
-                    black_box(encode_verified(ID, scheme, chunk)?.into_iter().map(Payload::seal).collect::<Vec<_>>());
+                    black_box(encode_verified(ID, scheme, chunk)?);
                 }
                 Ok(())
             })?;

@@ -33,6 +33,23 @@ impl Payload {
         Self { data, crcs }
     }
 
+    /// Like [`Self::seal`], but first appends a trailer that depends on the CRC32C of `data`. Reads `data` only once.
+    pub(crate) fn seal_with_trailer(mut data: Vec<u8>, trailer: impl FnOnce(u32) -> Vec<u8>) -> Self {
+        let (blocks, rest) = data.as_chunks::<BLOCK_BYTES>();
+        let mut crcs: Vec<_> = blocks.iter().map(|block| crc_fast::crc32_iscsi(block)).collect();
+        let crc = crc_of_blocks(&crcs, rest);
+        data.extend(trailer(crc));
+        let unsealed = &data[crcs.len() * BLOCK_BYTES..];
+        crcs.extend(unsealed.chunks(BLOCK_BYTES).map(crc_fast::crc32_iscsi));
+        Self { data: data.into(), crcs: crcs.into() }
+    }
+
+    /// The CRC32C of the first `len` bytes, which must exist. Reads less than one block.
+    pub(crate) fn prefix_crc(&self, len: usize) -> u32 {
+        let blocks = len / BLOCK_BYTES;
+        crc_of_blocks(&self.crcs[..blocks], &self.data[blocks * BLOCK_BYTES..len])
+    }
+
     /// Verifies bytes and CRCs that came from elsewhere.
     ///
     /// # Errors
@@ -65,6 +82,41 @@ pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BadBlock> {
     let matches = |(block, crc): (&[u8], &u32)| crc_fast::crc32_iscsi(block) == *crc;
     let bad = data.chunks(BLOCK_BYTES).zip(crcs).position(|pair| !matches(pair));
     bad.map_or(Ok(()), |block| Err(BadBlock { block }))
+}
+
+/// The CRC32C of whole blocks that have `crcs`, followed by `rest`.
+fn crc_of_blocks(crcs: &[u32], rest: &[u8]) -> u32 {
+    let blocks = crcs.iter().fold(0, |front, crc| multiply(front, const { shift(BLOCK_BYTES) }) ^ crc);
+    append_crc(blocks, crc_fast::crc32_iscsi(rest), rest.len())
+}
+
+/// The CRC32C of two consecutive byte strings. The library's equivalent squares matrices in every call.
+pub(crate) fn append_crc(front: u32, back: u32, back_len: usize) -> u32 {
+    multiply(front, shift(back_len)) ^ back
+}
+
+/// `x` to the power of `8 * bytes`, in the representation of [`multiply`].
+const fn shift(mut bytes: usize) -> u32 {
+    let (mut power, mut square) = (1 << 31, 1 << 23);
+    while bytes != 0 {
+        if bytes & 1 == 1 {
+            power = multiply(power, square);
+        }
+        square = multiply(square, square);
+        bytes >>= 1;
+    }
+    power
+}
+
+/// Multiplies polynomials over GF(2), modulo the polynomial of CRC32C. The highest bit is the constant term.
+const fn multiply(mut left: u32, mut right: u32) -> u32 {
+    let mut product = 0;
+    while left != 0 {
+        product ^= (left >> 31) * right;
+        left <<= 1;
+        right = (right >> 1) ^ ((right & 1) * 0x82f6_3b78);
+    }
+    product
 }
 
 /// A chunk to be written.
@@ -115,6 +167,18 @@ mod tests {
         let payload = Payload::seal(Bytes::from(vec![7; BLOCK_BYTES + 1]));
         assert!(Payload::verify(payload.data().clone(), &payload.crcs()[..1]).is_err());
         assert!(Payload::verify(payload.data().slice(..BLOCK_BYTES), payload.crcs()).is_err());
+    }
+
+    #[test]
+    fn derived_crcs_equal_computed_ones() {
+        let all = Payload::seal(crate::tests::bytes(1, 3 << 16));
+        for len in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 77, 3 * BLOCK_BYTES] {
+            let data = &all.data()[..len];
+            let crc = crc_fast::crc32_iscsi(data);
+            assert_eq!(all.prefix_crc(len), crc, "{len}");
+            let sealed = Payload::seal_with_trailer(data.to_vec(), |crc| crc.to_le_bytes().to_vec());
+            assert!(sealed == Payload::seal([data, crc.to_le_bytes().as_slice()].concat().into()), "{len}");
+        }
     }
 
     #[test]

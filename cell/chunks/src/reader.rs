@@ -5,7 +5,7 @@
 
 use crate::{
     ChunkId, ReadError, contents,
-    disk::{Disk as _, is_shortage},
+    disk::{Disk as _, is_shortage, read_bytes},
     disk_store::Parts,
     erasure::is_wrong_shard,
     extent::Extent,
@@ -33,7 +33,8 @@ pub(crate) fn read(parts: &Parts, id: ChunkId, range: &Range<u32>) -> Result<Blo
 /// Like [`read`], but only from the page cache. Returns `None` after any failure, which [`read`] then diagnoses.
 pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<Blocks> {
     let (location, extent) = index.find(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
-    let blocks = read_with(&extent, id, &location, range, |len, offset| extent.file.read_cached(len, offset)).ok()?;
+    let read = |len, offset| extent.file.read_cached(len, offset).map(Bytes::from);
+    let blocks = read_with(&extent, id, &location, range, read).ok()?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
     Some(blocks)
 }
@@ -71,7 +72,7 @@ pub(crate) fn verify(parts: &Parts, id: ChunkId) -> Result<u32, ReadError> {
 fn read_medium(extent: &Extent, id: ChunkId, location: &Location) -> Result<Blocks, String> {
     let end = location.offset() + record_bytes(location.len);
     extent.file.forget_cached(location.offset()..end).map_err(|error| error.to_string())?;
-    read_record(extent, id, location, &(0..location.len))
+    read_with(extent, id, location, &(0..location.len), |len, offset| extent.file.read_uncached(len, offset))
 }
 
 /// Whether a record is unreadable because its whole disk is failing. The same probe takes the disk out of service.
@@ -93,10 +94,7 @@ fn give_up(parts: &Parts, id: ChunkId, damaged: Location, why: String) -> ReadEr
 }
 
 fn read_record(extent: &Extent, id: ChunkId, location: &Location, range: &Range<u32>) -> Result<Blocks, String> {
-    read_with(extent, id, location, range, |len, offset| {
-        let mut bytes = Vec::new();
-        extent.file.read_at(&mut bytes, len, offset).map(|()| bytes)
-    })
+    read_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
 }
 
 /// Reads and verifies the blocks that cover `range`. `read` takes a length and an offset in the extent.
@@ -105,7 +103,7 @@ fn read_with(
     id: ChunkId,
     location: &Location,
     range: &Range<u32>,
-    read: impl Fn(usize, u64) -> io::Result<Vec<u8>>,
+    read: impl Fn(usize, u64) -> io::Result<Bytes>,
 ) -> Result<Blocks, String> {
     let blocks = covering(range);
     let (from, to) = (blocks.start * BLOCK_BYTES, (blocks.end * BLOCK_BYTES).min(location.len as usize));
@@ -116,12 +114,12 @@ fn read_with(
     let front = read(together, location.offset()).map_err(reading)?;
     let crcs = check_head(&front, extent, id, location)?;
     let data = if from == 0 {
-        Bytes::from(front).slice(payload_at..)
+        front.slice(payload_at..)
     } else {
-        Bytes::from(read(to - from, location.offset() + (payload_at + from) as u64).map_err(reading)?)
+        read(to - from, location.offset() + (payload_at + from) as u64).map_err(reading)?
     };
     let payload = Payload::verify(data, &crcs[blocks]).map_err(|bad| bad.to_string())?;
-    if payload.data().len() == location.len as usize && is_wrong_shard(id, payload.data()) {
+    if payload.data().len() == location.len as usize && is_wrong_shard(id, &payload) {
         return Err("the shard does not match its trailer".to_owned());
     }
     let start = u32::try_from(from).map_err(|error| error.to_string())?;

@@ -46,7 +46,7 @@ pub(super) struct SourceLoads(Mutex<BTreeMap<NodeId, Arc<()>>>);
 
 impl SourceLoads {
     /// Counts a read until the result is dropped.
-    fn begin(&self, node: NodeId) -> Arc<()> {
+    pub(super) fn begin(&self, node: NodeId) -> Arc<()> {
         Arc::clone(self.0.lock().entry(node).or_default())
     }
 
@@ -161,7 +161,9 @@ impl ChunkStore {
         let (mut why, mut is_certain) = (Vec::new(), true);
         let (mut replicas, now) = (self.shared.replicas(wanted.chunk), self.shared.env.clock.now());
         replicas.sort_by_cached_key(|member| {
-            (self.shared.breakers.is_suspect(member.node, now), self.shared.sources.reads(member.node))
+            // Without a target the bytes are needed on this node, whose own copy saves a transfer.
+            let is_sent = target.is_some() || member.node != self.shared.node;
+            (self.shared.breakers.is_suspect(member.node, now), is_sent, self.shared.sources.reads(member.node))
         });
         // After a change of the cell's nodes, the only copy left may be on a node that should no longer hold the chunk.
         let others: Vec<_> = self.topology().map(|topology| topology.members().cloned().collect()).unwrap_or_default();

@@ -152,9 +152,17 @@ impl ChunkStore {
     /// # Errors
     /// [`GetError`] says whether the chunk is gone or only out of reach.
     pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
+        self.get_parts(id, range, deadline).await.map(|parts| erasure::join(&parts))
+    }
+
+    /// Like [`Self::get`], but returns the bytes of each shard separately, which saves a copy.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn get_parts(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Vec<Bytes>, GetError> {
         self.count_operation();
         let Some(layouts) = self.shared.layouts.get() else {
-            return super::get::get(&self.shared, id, range, deadline).await;
+            return super::get::get(&self.shared, id, range, deadline).await.map(|bytes| vec![bytes]);
         };
         // Boxed, so that the future stays small in cells that do not code.
         let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();

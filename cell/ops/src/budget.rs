@@ -202,6 +202,12 @@ impl Share {
         Bytes::from_owner(HeldBytes { bytes, _share: self })
     }
 
+    /// Ties the share to the parts of a slice: it returns when all are dropped.
+    pub fn hold_parts(self, parts: Vec<Bytes>) -> Vec<Bytes> {
+        let share = Arc::new(self);
+        parts.into_iter().map(|bytes| Bytes::from_owner(HeldBytes { bytes, _share: Arc::clone(&share) })).collect()
+    }
+
     /// Ties the share to two forms of the same bytes: it returns when both are dropped. Each frees its own memory.
     pub fn hold_both(self, forms: [Vec<u8>; 2]) -> [Bytes; 2] {
         let share = Arc::new(self);

@@ -7,7 +7,7 @@
 use super::{OpError, budget::Budget};
 use bulkhead_service::env::Tasks;
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use std::{
     future::{Future, ready},
     pin::Pin,
@@ -34,7 +34,7 @@ pub fn of_bytes(bytes: Bytes) -> ReadStream {
 pub async fn open<P, F>(slices: P, ahead: usize, budget: Budget, tasks: &Tasks) -> Result<ReadStream, OpError>
 where
     P: Iterator<Item = (u32, F)> + Send + 'static,
-    F: Future<Output = Result<Bytes, OpError>> + Send + 'static,
+    F: Future<Output = Result<Vec<Bytes>, OpError>> + Send + 'static,
 {
     let tasks = tasks.clone();
     let fetch = move |(number, (wanted, read)): (usize, (u32, F))| {
@@ -47,16 +47,17 @@ where
             if number == 0
                 && let Poll::Ready(bytes) = futures::poll!(&mut read)
             {
-                return Ok(share.hold(bytes?));
+                return Ok(share.hold_parts(bytes?));
             }
             let bytes = tasks.driven(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
-            Ok(share.hold(bytes))
+            Ok(share.hold_parts(bytes))
         }
     };
     let mut read = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(ahead));
     let Some(first) = read.next().await.transpose()? else { return Ok(Box::pin(stream::empty())) };
-    let rest = read.map(|slice: Result<Bytes, OpError>| slice.map_err(ReadFault));
-    Ok(Box::pin(stream::once(ready(Ok(first))).chain(rest)))
+    let rest = read.map(|slice: Result<Vec<Bytes>, OpError>| slice.map_err(ReadFault));
+    let parts = |slice: Vec<Bytes>| stream::iter(slice.into_iter().map(Ok::<Bytes, ReadFault>));
+    Ok(Box::pin(stream::once(ready(Ok(first))).chain(rest).map_ok(parts).try_flatten()))
 }
 
 #[cfg(test)]
@@ -68,7 +69,7 @@ mod tests {
     use bulkhead_model::AccountId;
     use bulkhead_s3::Class;
     use bulkhead_service::Env;
-    use futures::TryStreamExt as _;
+    use futures::TryFutureExt as _;
     use std::{
         sync::{
             Arc,
@@ -84,7 +85,8 @@ mod tests {
         tasks: &Tasks,
         fetch: impl Fn(Slice) -> F + Send + 'static,
     ) -> Result<ReadStream, OpError> {
-        let reads = slices.map(move |slice| (slice.range.end - slice.range.start, fetch(slice)));
+        let reads =
+            slices.map(move |slice| (slice.range.end - slice.range.start, fetch(slice).map_ok(|bytes| vec![bytes])));
         super::open(reads, READ_AHEAD_SLICES, budget, tasks).await
     }
 
@@ -115,6 +117,19 @@ mod tests {
         assert!(body.next().await.is_none());
         drop(body);
         assert_eq!(budget.free(), 1_000);
+    }
+
+    #[tokio::test]
+    async fn a_slice_keeps_its_memory_until_all_of_its_parts_are_dropped() {
+        let (parts, budget) = (vec![Bytes::from("ab"), Bytes::from("c")], Budget::undivided(100));
+        let reads = std::iter::once((3, ready(Ok(parts.clone()))));
+        let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
+        let mut read: Vec<Bytes> = body.try_collect().await.expect("readable");
+        assert_eq!(read, parts);
+        for free in [97, 100] {
+            read.pop();
+            assert_eq!(budget.free(), free);
+        }
     }
 
     #[tokio::test]

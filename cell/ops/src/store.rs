@@ -94,7 +94,7 @@ impl Blobs {
         }
         let mut read = Vec::new();
         for slice in Slices::new(vec![source.segment], range, READ_SLICE_BYTES) {
-            read.push(read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin)), &slice).await?);
+            read.extend(read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin)), &slice).await?);
         }
         Ok(read)
     }
@@ -219,7 +219,10 @@ async fn read_within(
             let (cell, caller, secret) = &*reader;
             match origin {
                 Some(origin) => read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await,
-                None => caller.stage(Cost::of_read(len.into())).await.map(|_held| vec![0; len as usize].into()),
+                None => caller
+                    .stage(Cost::of_read(len.into()))
+                    .await
+                    .map(|_held| vec![Bytes::from(vec![0_u8; len as usize])]),
             }
         };
         (len, read.boxed())
@@ -233,29 +236,27 @@ async fn read_slice(
     caller: &Caller,
     key: Option<(&Secret, BlobId)>,
     slice: &Slice,
-) -> Result<Bytes, OpError> {
+) -> Result<Vec<Bytes>, OpError> {
     let Slice { blob, chunk, range } = slice;
     let _held = caller.stage(Cost::of_read(u64::from(range.end - range.start))).await?;
-    let get = |stored| cell.chunks.get(chunk_id(*blob, chunk.index), stored, cell.chunk_deadline());
+    let get = |stored| cell.chunks.get_parts(chunk_id(*blob, chunk.index), stored, cell.chunk_deadline());
     let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
     let stored = get(chunk.stored_range(range)).await?;
-    decrypt(&BlobCipher::new(secret, origin), slice, stored)
+    BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored).map_err(|error| altered(*blob, *chunk, error))
 }
 
 /// The `len` plain bytes of an inline body.
 pub(super) fn decrypt_inline(key: &DataKey, blob: BlobId, len: u64, stored: Bytes) -> Result<Bytes, OpError> {
     let chunk = ChunkPlace::only(u32::try_from(len).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX));
-    decrypt(&key.cipher(blob), &Slice { blob, chunk, range: 0..chunk.len }, stored)
+    key.cipher(blob).decrypt(chunk, &(0..chunk.len), stored).map_err(|error| altered(blob, chunk, error))
 }
 
-/// The CRCs of `stored` were right, so bytes that do not decrypt are no fault of a disk: somebody has changed them, or the index.
-fn decrypt(cipher: &BlobCipher, slice: &Slice, stored: Bytes) -> Result<Bytes, OpError> {
-    cipher.decrypt(slice.chunk, &slice.range, stored).map_err(|error: NotAuthentic| {
-        let chunk = chunk_id(slice.blob, slice.chunk.index);
-        metrics::counter!("bulkhead_decryption_failures_total").increment(1);
-        tracing::error!(%chunk, "stored data passed its CRC check but cannot be decrypted");
-        OpError::Internal(format!("chunk {chunk}: {error}"))
-    })
+/// The CRCs were right, so bytes that do not decrypt are no fault of a disk: somebody has changed them, or the index.
+fn altered(blob: BlobId, chunk: ChunkPlace, error: NotAuthentic) -> OpError {
+    let chunk = chunk_id(blob, chunk.index);
+    metrics::counter!("bulkhead_decryption_failures_total").increment(1);
+    tracing::error!(%chunk, "stored data passed its CRC check but cannot be decrypted");
+    OpError::Internal(format!("chunk {chunk}: {error}"))
 }
 
 impl From<PutError> for OpError {

@@ -5,6 +5,7 @@
 
 use crate::format::PAGE_BYTES;
 use bulkhead_cell_limits::DIRECT_WRITE_BYTES;
+use bytes::Bytes;
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 use rustix::{fs::OFlags, io::Errno};
@@ -51,7 +52,7 @@ impl Staging {
     }
 }
 
-/// A file's second descriptor, for direct writes of whole pages.
+/// A file's second descriptor, for direct reads and writes of whole pages.
 pub struct Direct {
     file: File,
     staging: Arc<Mutex<Staging>>,
@@ -66,7 +67,7 @@ impl Direct {
     /// When the file cannot be opened.
     pub fn open(path: &Path, staging: &Arc<Mutex<Staging>>) -> io::Result<Option<Self>> {
         let flags = i32::try_from(OFlags::DIRECT.bits()).expect("a flag of open(2) fits its argument");
-        match OpenOptions::new().write(true).custom_flags(flags).open(path) {
+        match OpenOptions::new().read(true).write(true).custom_flags(flags).open(path) {
             Ok(file) => Ok(Some(Self { file, staging: Arc::clone(staging), refused: AtomicBool::new(false) })),
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(None),
             Err(error) => Err(error),
@@ -102,6 +103,21 @@ impl Direct {
             }
         }
         self.write(&area[..filled], at, at == offset)
+    }
+
+    /// Reads `len` bytes at `offset`. Returns `None` when they must be read through the page cache.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn read_at(&self, len: usize, offset: u64) -> io::Result<Option<Bytes>> {
+        let padded = len.next_multiple_of(ALIGNMENT);
+        let mut buffer = vec![0_u8; padded + ALIGNMENT];
+        let start = buffer.as_ptr().align_offset(ALIGNMENT);
+        match rustix::io::pread(&self.file, &mut buffer[start..start + padded], offset) {
+            Ok(read) if read >= len => Ok(Some(Bytes::from(buffer).slice(start..start + len))),
+            Ok(_) | Err(Errno::INVAL | Errno::INTR) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns `false` when the file system refuses the first part of a write.

@@ -19,6 +19,7 @@ pub use real::RealDisk;
 pub use slow::SlowDisk;
 pub(crate) use watched::WatchedDisk;
 
+use bytes::Bytes;
 use rustix::io::Errno;
 use std::{
     io::{self, IoSlice},
@@ -121,6 +122,11 @@ pub trait DiskFile: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Reads exactly `len` bytes that will not be needed again. Bypasses the page cache only where that is possible.
+    fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
+        read_bytes(self, len, offset)
+    }
+
     /// Where the last byte ends that may have been written; zeros follow. Cached pages count as written even if they were only read, so
     /// call [`DiskFile::forget_cached`] first.
     fn written_end(&self) -> io::Result<u64>;
@@ -135,4 +141,10 @@ pub trait DiskFile: Send + Sync {
 
     /// Truncates the file to `len` bytes, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
+}
+
+/// Reads exactly `len` bytes into a new buffer.
+pub(crate) fn read_bytes(file: &(impl DiskFile + ?Sized), len: usize, offset: u64) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    file.read_at(&mut bytes, len, offset).map(|()| bytes.into())
 }

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::format::PAGE_BYTES;
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use rustix::{
     fs::{Advice, AtFlags, FallocateFlags, SeekFrom, StatxFlags},
     io::{Errno, ReadWriteFlags},
@@ -100,7 +101,7 @@ impl Disk for RealDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
         // At most a footer is still written to it, which needs no direct I/O.
-        Ok(Arc::new(RealFile { file, direct: Mutex::default() }))
+        Ok(Arc::new(RealFile { file, direct: RwLock::default() }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -134,7 +135,7 @@ impl Disk for RealDisk {
 struct RealFile {
     file: File,
     /// Closed when the file is cut to its final length, so that a sealed extent takes one descriptor.
-    direct: Mutex<Option<Direct>>,
+    direct: RwLock<Option<Direct>>,
 }
 
 impl DiskFile for RealFile {
@@ -148,7 +149,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        if let Some(direct) = &*self.direct.lock()
+        if let Some(direct) = &*self.direct.read()
             && direct.write_at(buffers, offset)?
         {
             return Ok(());
@@ -191,6 +192,11 @@ impl DiskFile for RealFile {
         if read == len { Ok(bytes) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
+    fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
+        let read = self.direct.read().as_ref().map_or(Ok(None), |direct| direct.read_at(len, offset))?;
+        read.map_or_else(|| super::read_bytes(self, len, offset), Ok)
+    }
+
     fn written_end(&self) -> io::Result<u64> {
         let mut end = 0;
         loop {
@@ -215,7 +221,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        *self.direct.lock() = None;
+        *self.direct.write() = None;
         self.file.set_len(len)
     }
 }
@@ -249,6 +255,20 @@ mod tests {
         let error = file.read_at(&mut behind, 2, (1 << 20) - 1).expect_err("one byte is there");
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
         assert!(file.read_cached(2, (1 << 20) - 1).is_err(), "a short read is not padded with zeros");
+    }
+
+    #[test]
+    fn an_uncached_read_returns_exactly_its_range() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(dir.path()).expect("free");
+        let (file, data) = (disk.create("a", 16_384).expect("created"), crate::tests::bytes(1, 16_384));
+        file.write_at(&mut [IoSlice::new(&data)], 0).expect("written");
+        for file in [file, disk.open("a").expect("there")] {
+            for (len, offset) in [(16_384, 0_usize), (5_000, 4_096), (9, 17)] {
+                assert!(file.read_uncached(len, offset as u64).expect("read") == data.slice(offset..offset + len));
+            }
+            assert!(file.read_uncached(16_385, 0).is_err(), "a short read is not padded with zeros");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::{
     drive::{Access, Drive},
 };
 use bulkhead_service::Env;
+use bytes::Bytes;
 use std::{
     io::{self, IoSlice},
     ops::Range,
@@ -122,6 +123,11 @@ impl DiskFile for SlowFile {
 
     fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
         if self.drive.has_fault() { Err(io::ErrorKind::WouldBlock.into()) } else { self.file.read_cached(len, offset) }
+    }
+
+    fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
+        self.drive.transfer(Access::Read, &self.name, offset, len as u64)?;
+        self.file.read_uncached(len, offset)
     }
 
     fn written_end(&self) -> io::Result<u64> {

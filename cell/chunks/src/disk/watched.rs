@@ -5,6 +5,7 @@
 use super::{Disk, DiskFile};
 use bulkhead_cell_limits::{DISK_CALL_TICKS_MAX, DISK_HUNG_TICKS, DISK_STALLED_TICKS};
 use bulkhead_service::stall;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
     io::{self, IoSlice},
@@ -186,6 +187,10 @@ impl DiskFile for WatchedFile {
 
     fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
         self.file.read_cached(len, offset)
+    }
+
+    fn read_uncached(&self, len: usize, offset: u64) -> io::Result<Bytes> {
+        self.disk.call(|| self.file.read_uncached(len, offset))
     }
 
     fn written_end(&self) -> io::Result<u64> {

@@ -9,7 +9,7 @@ use bulkhead_cell_limits::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 use tokio::{
     sync::{OnceCell, Semaphore, SemaphorePermit},
     time::Instant,
@@ -25,7 +25,10 @@ pub(crate) struct Reconstructions {
 struct Entry {
     stripe: Stripe,
     expires: Instant,
-    chunk: Arc<OnceCell<Bytes>>,
+    /// The lowest offset that was read, and the total length of all reads.
+    read_from: u32,
+    read_bytes: u32,
+    chunk: Arc<OnceCell<Vec<Bytes>>>,
 }
 
 impl Default for Reconstructions {
@@ -40,21 +43,22 @@ impl Reconstructions {
         self.running_bytes.acquire_many(stripe.len).await.expect("the semaphore is never closed")
     }
 
-    /// The chunk, if it was reconstructed recently.
-    pub(super) fn finished(&self, id: ChunkId, now: Instant) -> Option<Bytes> {
+    /// The place for the result of a running or recent reconstruction.
+    pub(super) fn find(&self, id: ChunkId, now: Instant) -> Option<Arc<OnceCell<Vec<Bytes>>>> {
         let mut recent = self.recent.lock();
         recent.retain(|entry| entry.expires > now);
-        recent.iter().find(|entry| entry.stripe.id == id)?.chunk.get().cloned()
+        recent.iter().find(|entry| entry.stripe.id == id).map(|entry| Arc::clone(&entry.chunk))
     }
 
     /// The place for the result that all readers of this chunk share.
-    pub(super) fn share(&self, stripe: Stripe, now: Instant) -> Arc<OnceCell<Bytes>> {
+    pub(super) fn share(&self, stripe: Stripe, now: Instant) -> Arc<OnceCell<Vec<Bytes>>> {
         let mut recent = self.recent.lock();
         if let Some(entry) = recent.iter().find(|entry| entry.stripe.id == stripe.id) {
             return Arc::clone(&entry.chunk);
         }
         let chunk = Arc::new(OnceCell::new());
-        recent.push_back(Entry { stripe, expires: now + RECONSTRUCTED_KEPT, chunk: Arc::clone(&chunk) });
+        let expires = now + RECONSTRUCTED_KEPT;
+        recent.push_back(Entry { stripe, expires, read_from: stripe.len, read_bytes: 0, chunk: Arc::clone(&chunk) });
         while recent.len() > RECONSTRUCTED_CHUNKS_MAX
             || recent.iter().map(|entry| entry.stripe.len as usize).sum::<usize>() > RECONSTRUCTED_BYTES_MAX
         {
@@ -63,9 +67,16 @@ impl Reconstructions {
         chunk
     }
 
-    /// Drops a chunk whose last slice has been read.
-    pub(super) fn forget(&self, id: ChunkId) {
-        self.recent.lock().retain(|entry| entry.stripe.id != id);
+    /// Drops a chunk once it has been read to its end. The last slice may overtake the one before it.
+    pub(super) fn note_read(&self, id: ChunkId, range: &Range<u32>) {
+        let mut recent = self.recent.lock();
+        let Some(at) = recent.iter().position(|entry| entry.stripe.id == id) else { return };
+        let entry = &mut recent[at];
+        entry.read_from = entry.read_from.min(range.start);
+        entry.read_bytes += range.end - range.start;
+        if entry.read_from + entry.read_bytes >= entry.stripe.len {
+            recent.remove(at);
+        }
     }
 }
 
@@ -81,10 +92,10 @@ mod tests {
         let (cache, now) = (Reconstructions::default(), deadline());
         let half = |number, bound: usize| Stripe { id: id(number), scheme: Scheme::default(), len: bound as u32 / 2 };
         for number in 1..=3 {
-            cache.share(half(number, RECONSTRUCTED_BYTES_MAX), now).set(Bytes::new()).expect("a new entry");
+            cache.share(half(number, RECONSTRUCTED_BYTES_MAX), now).set(Vec::new()).expect("a new entry");
         }
-        assert_eq!([1, 2, 3].map(|number| cache.finished(id(number), now).is_some()), [false, true, true]);
-        assert_eq!(cache.finished(id(3), now + RECONSTRUCTED_KEPT), None);
+        assert_eq!([1, 2, 3].map(|number| cache.find(id(number), now).is_some()), [false, true, true]);
+        assert_eq!(cache.find(id(3), now + RECONSTRUCTED_KEPT), None);
         let permits = [1, 2, 3].map(|number| cache.admit(half(number, RECONSTRUCTING_BYTES_MAX)).now_or_never());
         assert_eq!(permits.map(|permit| permit.is_some()), [true, true, false]);
     }

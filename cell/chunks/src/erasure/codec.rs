@@ -7,7 +7,11 @@
 //! The chunk is padded with zeros and cut into `k` consecutive pieces of equal length. Parity pieces are a Reed-Solomon
 //! code over GF(2^8) with the polynomial 0x11d. The matrix is `V[r][c] = r^c` times the inverse of its first `k` rows.
 
-use crate::{ChunkId, id::Shard};
+use crate::{
+    ChunkId,
+    id::Shard,
+    payload::{Payload, append_crc},
+};
 use bulkhead_model::erasure::Scheme;
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
@@ -15,6 +19,8 @@ use rusty_erasure::{Coder, compat::reed_solomon_erasure_matrix};
 use std::{collections::BTreeMap, sync::LazyLock};
 
 const TRAILER_BYTES: u32 = 12;
+/// Parity is verified in steps of this length, so that the decoded bytes stay in the CPU's cache.
+const VERIFY_STEP_BYTES: usize = 32 << 10;
 
 static CODERS: LazyLock<BTreeMap<Scheme, Coder>> = LazyLock::new(|| {
     let coder = |scheme: Scheme| {
@@ -58,44 +64,113 @@ impl Stripe {
         shard_len(self.scheme, self.len) - TRAILER_BYTES
     }
 
-    pub(super) fn trailer(self, number: usize, chunk_crc: u32, piece: &[u8]) -> Vec<u8> {
-        let fields = [self.shard(number).index, self.len, chunk_crc, crc32_iscsi(piece)].map(u32::to_le_bytes);
+    pub(super) fn trailer(self, number: usize, chunk_crc: u32, piece_crc: u32) -> Vec<u8> {
+        let fields = [self.shard(number).index, self.len, chunk_crc, piece_crc].map(u32::to_le_bytes);
         let check = crc32_iscsi(&[self.id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
         [self.len, chunk_crc, check].map(u32::to_le_bytes).concat()
     }
 
     /// Returns `None` unless `shard` is the intact shard `number` of this chunk.
-    pub(super) fn open(self, number: usize, shard: &Bytes) -> Option<Piece> {
-        let (piece, trailer) = shard.split_at_checked(self.piece_len() as usize)?;
+    pub(super) fn open(self, number: usize, shard: &Payload) -> Option<Piece> {
+        let (piece, trailer) = shard.data().split_at_checked(self.piece_len() as usize)?;
         let chunk_crc = u32::from_le_bytes(trailer.get(4..8)?.try_into().ok()?);
-        let is_valid = self.trailer(number, chunk_crc, piece) == trailer;
-        is_valid.then(|| Piece { number, chunk_crc, bytes: shard.slice(..piece.len()) })
+        let is_valid = self.trailer(number, chunk_crc, shard.prefix_crc(piece.len())) == trailer;
+        is_valid.then(|| Piece { number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
     }
 
-    /// Decodes the chunk and verifies it against its checksum.
-    pub(super) fn assemble(self, pieces: &[Piece]) -> Result<Bytes, DecodeError> {
+    /// Decodes the chunk and verifies it against its checksum. Returns its consecutive parts, without padding.
+    pub(super) fn assemble(self, pieces: &[Piece]) -> Result<Vec<Bytes>, DecodeError> {
         let (chunk_crc, _) = majority(pieces).ok_or(DecodeError::TooFew)?;
         let mut present: Vec<Option<&[u8]>> = vec![None; self.scheme.total()];
+        let mut parts = vec![Bytes::new(); self.scheme.total()];
         for piece in pieces.iter().filter(|piece| piece.chunk_crc == chunk_crc) {
             present[piece.number] = Some(&piece.bytes[..]);
+            parts[piece.number] = piece.bytes.clone();
         }
-        let piece_len = self.piece_len() as usize;
-        let mut chunk = Vec::with_capacity(piece_len * self.scheme.data());
-        for piece in &present[..self.scheme.data()] {
-            match piece {
-                Some(piece) => chunk.extend_from_slice(piece),
-                None => chunk.resize(chunk.len() + piece_len, 0),
-            }
+        let (len, piece_len) = (self.len as usize, self.piece_len() as usize);
+        let missing: Vec<_> = (0..self.scheme.data()).filter(|number| present[*number].is_none()).collect();
+        for (number, piece) in missing.iter().zip(recover(self.scheme, &present, &missing, piece_len)?) {
+            parts[*number] = piece.into();
         }
-        let (missing, mut gaps): (Vec<_>, Vec<_>) =
-            chunk.chunks_mut(piece_len).enumerate().filter(|(number, _)| present[*number].is_none()).unzip();
-        if !missing.is_empty() {
-            // All lengths are equal, so a shortage of shards is the only possible error.
-            CODERS[&self.scheme].recover(&present, &missing, &mut gaps).map_err(|_| DecodeError::TooFew)?;
+        for (number, part) in parts.iter_mut().enumerate() {
+            part.truncate(len.saturating_sub(number * piece_len));
         }
-        chunk.truncate(self.len as usize);
-        if crc32_iscsi(&chunk) == chunk_crc { Ok(chunk.into()) } else { Err(DecodeError::Checksum) }
+        parts.retain(|part| !part.is_empty());
+        if crc_of_parts(&parts) == chunk_crc { Ok(parts) } else { Err(DecodeError::Checksum) }
     }
+
+    fn of(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Self {
+        Self { id, scheme, len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") }
+    }
+
+    fn encode(self, chunk: &[u8]) -> Vec<Payload> {
+        let piece_len = self.piece_len() as usize;
+        let mut pieces = chunk.chunks(piece_len);
+        let padded = |_| {
+            let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
+            shard.extend_from_slice(pieces.next().unwrap_or_default());
+            shard.resize(piece_len, 0);
+            shard
+        };
+        let mut shards: Vec<Vec<u8>> = (0..self.scheme.total()).map(padded).collect();
+        let (data, parity) = shards.split_at_mut(self.scheme.data());
+        let data: Vec<_> = data.iter().map(Vec::as_slice).collect();
+        let mut parity: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
+        CODERS[&self.scheme].encode(&data, &mut parity).expect("the pieces fit the scheme and have equal lengths");
+        let chunk_crc = crc32_iscsi(chunk);
+        let seal = |(number, piece)| Payload::seal_with_trailer(piece, |crc| self.trailer(number, chunk_crc, crc));
+        shards.into_iter().enumerate().map(seal).collect()
+    }
+
+    /// Whether the data shards hold `chunk`, and every trailer is valid and has the chunk's checksum.
+    fn has_data(self, shards: &[Payload], chunk: &[u8]) -> bool {
+        let mut crc = 0;
+        for (shard, piece) in shards.iter().zip(chunk.chunks(self.piece_len() as usize)) {
+            if !shard.data().starts_with(piece) {
+                return false;
+            }
+            crc = append_crc(crc, shard.prefix_crc(piece.len()), piece.len());
+        }
+        (0..shards.len()).all(|number| self.open(number, &shards[number]).is_some_and(|piece| piece.chunk_crc == crc))
+    }
+
+    /// Whether decoding with every parity shard yields the data shards that were left out.
+    fn has_parity(self, shards: &[Payload]) -> bool {
+        let (piece_len, left_out) = (self.piece_len() as usize, Vec::from_iter(0..self.scheme.parity()));
+        (0..piece_len).step_by(VERIFY_STEP_BYTES).all(|start| {
+            let end = piece_len.min(start + VERIFY_STEP_BYTES);
+            let step: Vec<&[u8]> = shards.iter().map(|shard| &shard.data()[start..end]).collect();
+            let mut present: Vec<_> = step.iter().copied().map(Some).collect();
+            present[..left_out.len()].fill(None);
+            recover(self.scheme, &present, &left_out, end - start).is_ok_and(|found| found == step[..left_out.len()])
+        })
+    }
+}
+
+/// Decodes the pieces `missing` from those that are present, which all have `len` bytes.
+fn recover(
+    scheme: Scheme,
+    present: &[Option<&[u8]>],
+    missing: &[usize],
+    len: usize,
+) -> Result<Vec<Vec<u8>>, DecodeError> {
+    let mut pieces: Vec<_> = missing.iter().map(|_| vec![0_u8; len]).collect();
+    if !missing.is_empty() {
+        let mut gaps: Vec<_> = pieces.iter_mut().map(Vec::as_mut_slice).collect();
+        // All lengths are equal, so a shortage of shards is the only possible error.
+        CODERS[&scheme].recover(present, missing, &mut gaps).map_err(|_| DecodeError::TooFew)?;
+    }
+    Ok(pieces)
+}
+
+/// The CRC32C of consecutive parts.
+pub(super) fn crc_of_parts(parts: &[Bytes]) -> u32 {
+    parts.iter().fold(0, |front, part| append_crc(front, crc32_iscsi(part), part.len()))
+}
+
+/// Concatenates parts. A single part is not copied.
+pub(crate) fn join(parts: &[Bytes]) -> Bytes {
+    if let [only] = parts { only.clone() } else { Bytes::from(parts.concat()) }
 }
 
 /// The chunk checksum that most pieces have, and the number of those pieces.
@@ -105,9 +180,9 @@ pub(super) fn majority(pieces: &[Piece]) -> Option<(u32, usize)> {
 }
 
 /// Whether `id` belongs to a shard and the trailer of `payload` does not match that id and the payload's content.
-pub(crate) fn is_wrong_shard(id: ChunkId, payload: &Bytes) -> bool {
+pub(crate) fn is_wrong_shard(id: ChunkId, payload: &Payload) -> bool {
     let Some(Shard { chunk, scheme, number }) = id.as_shard() else { return false };
-    let trailer = payload.last_chunk::<{ TRAILER_BYTES as usize }>();
+    let trailer = payload.data().last_chunk::<{ TRAILER_BYTES as usize }>();
     let len = trailer.and_then(|trailer| trailer.first_chunk::<4>()).copied().map(u32::from_le_bytes);
     len.and_then(|len| Stripe { id: chunk, scheme, len }.open(number, payload)).is_none()
 }
@@ -122,26 +197,7 @@ pub fn shard_len(scheme: Scheme, chunk_len: u32) -> u32 {
 /// # Panics
 /// If the chunk is empty or has 4 GiB or more.
 pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
-    let stripe = Stripe { id, scheme, len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") };
-    let piece_len = stripe.piece_len() as usize;
-    let mut pieces = chunk.chunks(piece_len);
-    let padded = |_| {
-        let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
-        shard.extend_from_slice(pieces.next().unwrap_or_default());
-        shard.resize(piece_len, 0);
-        shard
-    };
-    let mut shards: Vec<Vec<u8>> = (0..scheme.total()).map(padded).collect();
-    let (data, parity) = shards.split_at_mut(scheme.data());
-    let data: Vec<_> = data.iter().map(Vec::as_slice).collect();
-    let mut parity: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
-    CODERS[&scheme].encode(&data, &mut parity).expect("the pieces fit the scheme and have equal lengths");
-    let chunk_crc = crc32_iscsi(chunk);
-    for (number, shard) in shards.iter_mut().enumerate() {
-        let trailer = stripe.trailer(number, chunk_crc, shard);
-        shard.extend(trailer);
-    }
-    shards.into_iter().map(Bytes::from).collect()
+    Stripe::of(id, scheme, chunk).encode(chunk).iter().map(|shard| shard.data().clone()).collect()
 }
 
 /// Like [`encode`], but also compares the data shards with the chunk, and decodes it using every parity shard.
@@ -149,14 +205,10 @@ pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
 ///
 /// # Errors
 /// When the CPU, the memory or the library is faulty.
-pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Bytes>, DecodeError> {
-    let shards = encode(id, scheme, chunk);
-    let pieces = chunk.chunks(chunk.len().div_ceil(scheme.data()));
-    if !shards.iter().zip(pieces).all(|(shard, piece)| shard.starts_with(piece)) {
-        return Err(DecodeError::Checksum);
-    }
-    decode(id, scheme, chunk.len() as u32, shards.iter().enumerate().skip(scheme.parity()))?;
-    Ok(shards)
+pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Payload>, DecodeError> {
+    let stripe = Stripe::of(id, scheme, chunk);
+    let shards = stripe.encode(chunk);
+    if stripe.has_data(&shards, chunk) && stripe.has_parity(&shards) { Ok(shards) } else { Err(DecodeError::Checksum) }
 }
 
 /// Decodes a chunk of `len` bytes from numbered shards. Ignores shards that are damaged or belong elsewhere.
@@ -170,7 +222,9 @@ pub fn decode<'a>(
     shards: impl Iterator<Item = (usize, &'a Bytes)>,
 ) -> Result<Bytes, DecodeError> {
     let stripe = Stripe { id, scheme, len };
-    stripe.assemble(&shards.filter_map(|(number, shard)| stripe.open(number, shard)).collect::<Vec<_>>())
+    let pieces: Vec<_> =
+        shards.filter_map(|(number, shard)| stripe.open(number, &Payload::seal(shard.clone()))).collect();
+    stripe.assemble(&pieces).map(|parts| join(&parts))
 }
 
 #[cfg(test)]
@@ -201,6 +255,7 @@ mod tests {
         for (scheme, len) in Scheme::ALL.into_iter().flat_map(|scheme| [1, 180, 1_001].map(|len| (scheme, len))) {
             let chunk = bytes(1, len);
             let shards = encode_verified(id(1), scheme, &chunk).expect("verified");
+            let shards: Vec<_> = shards.iter().map(|shard| shard.data().clone()).collect();
             assert!(shards.iter().all(|shard| shard.len() == shard_len(scheme, len) as usize));
             for set in (0..1_u32 << scheme.total()).filter(|set| set.count_ones() as usize == scheme.data()) {
                 let kept = shards.iter().enumerate().filter(|(number, _)| set & (1_u32 << *number) != 0);
@@ -219,12 +274,28 @@ mod tests {
         };
         let mut flipped = good[8].to_vec();
         flipped[3] ^= 1;
-        let resealed = [flipped[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), &flipped[..100])].concat();
+        let resealed =
+            [flipped[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), crc32_iscsi(&flipped[..100]))].concat();
         assert_eq!(with(&Bytes::from(resealed), 4), Err(DecodeError::Checksum));
         let of_other_blob = encode(id(2), scheme, &chunk).remove(8);
         let of_other_bytes = encode(id(1), scheme, &bytes(2, 500)).remove(8);
         for wrong in [Bytes::from(flipped), good[7].clone(), good[8].slice(..105), of_other_blob, of_other_bytes] {
             assert_eq!((with(&wrong, 4), with(&wrong, 5)), (Err(DecodeError::TooFew), Ok(chunk.clone())));
+        }
+    }
+
+    #[test]
+    fn verification_finds_a_wrong_byte_in_any_new_shard() {
+        let chunk = bytes(1, 5 * 70_000);
+        let stripe = Stripe::of(id(1), Scheme::FivePlusFour, &chunk);
+        let good = encode_verified(stripe.id, stripe.scheme, &chunk).expect("verified");
+        for (number, at) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
+            let (mut shards, mut piece) = (good.clone(), good[number].data()[..70_000].to_vec());
+            shards[number] = Payload::seal_with_trailer(piece.clone(), |crc| stripe.trailer(number, 0, crc));
+            assert!(!stripe.has_data(&shards, &chunk), "the trailer has a wrong checksum of the chunk");
+            piece[at] ^= 1;
+            shards[number] = Payload::seal_with_trailer(piece, |crc| stripe.trailer(number, crc32_iscsi(&chunk), crc));
+            assert_eq!((stripe.has_data(&shards, &chunk), stripe.has_parity(&shards)), (number >= 5, false));
         }
     }
 

@@ -14,7 +14,7 @@ mod tests;
 
 pub(crate) use cache::Reconstructions;
 pub use codec::{DecodeError, decode, encode, encode_verified, shard_len};
-pub(crate) use codec::{Stripe, is_wrong_shard};
+pub(crate) use codec::{Stripe, is_wrong_shard, join};
 pub(crate) use read::get;
 pub(crate) use reconstruct::reconstruct;
 pub use write::CodeError;

@@ -3,12 +3,17 @@
 //! A healthy read fetches only the data shards that cover the range, and decodes nothing. If one of them is missing,
 //! damaged or slow, the chunk is reconstructed.
 
-use super::{Layout, Layouts, Stripe, reconstruct::read_piece};
+use super::{
+    Layout, Layouts, Stripe,
+    codec::crc_of_parts,
+    reconstruct::{read_piece, reconstruct_parts},
+};
 use crate::{ChunkId, ChunkRepairError, GetError, ReadError, pace::Class, replicate::Shared};
 use bulkhead_model::api::cell::Member;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::{
+    future::ready,
     ops::Range,
     pin::pin,
     sync::{
@@ -29,7 +34,7 @@ pub(crate) async fn get(
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
-) -> Result<Bytes, GetError> {
+) -> Result<Vec<Bytes>, GetError> {
     let mut layout = shared.local_layout(id);
     for _ in 0..LAYOUTS_MAX {
         let error = match get_as(shared, layout, id, range.clone(), deadline).await {
@@ -52,8 +57,10 @@ async fn get_as(
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
-) -> Result<Bytes, GetError> {
-    let Some(layout) = layout else { return crate::get::get(shared, id, range, deadline).await };
+) -> Result<Vec<Bytes>, GetError> {
+    let Some(layout) = layout else {
+        return crate::get::get(shared, id, range, deadline).await.map(|bytes| vec![bytes]);
+    };
     if range.is_empty() || range.end > layout.len {
         return Err(GetError::Range { range, len: layout.len });
     }
@@ -61,7 +68,7 @@ async fn get_as(
     match read.run().await {
         Err(of_shards) if layout.has_copies => match crate::get::get(shared, id, range, deadline).await {
             Err(GetError::Missing { .. }) => Err(of_shards),
-            outcome => outcome,
+            outcome => outcome.map(|bytes| vec![bytes]),
         },
         outcome => outcome,
     }
@@ -85,14 +92,11 @@ struct Part {
 }
 
 impl Read<'_> {
-    async fn run(&self) -> Result<Bytes, GetError> {
-        let (cache, now) = (&self.shared.reconstructions, self.shared.env.clock.now());
-        if !self.is_whole()
-            && let Some(chunk) = cache.finished(self.stripe.id, now)
-        {
-            return Ok(self.cut(&chunk));
+    async fn run(&self) -> Result<Vec<Bytes>, GetError> {
+        if let Some(bytes) = self.read_shared().await {
+            return Ok(vec![bytes]);
         }
-        let Some(parts) = self.parts(now) else { return self.reconstruct(&[]).await };
+        let Some(parts) = self.parts(self.shared.env.clock.now()) else { return self.reconstruct(&[]).await };
         let mut direct = pin!(self.read_parts(&parts));
         match timeout(self.shared.hedge_delay.get(), &mut direct).await {
             Ok(Ok(bytes)) => return Ok(bytes),
@@ -112,6 +116,16 @@ impl Read<'_> {
                 Err(error) => direct.await.or(Err(error)),
             },
         }
+    }
+
+    /// Uses the reconstruction of another read, unless that one fails or is slow.
+    async fn read_shared(&self) -> Option<Bytes> {
+        let found = self.shared.reconstructions.find(self.stripe.id, self.shared.env.clock.now());
+        let result = found.filter(|_| !self.is_whole())?;
+        // Waits for a running reconstruction, but starts none.
+        let finished = result.get_or_try_init(|| ready(Err(())));
+        let chunk = timeout(self.shared.hedge_delay.get(), finished).await.ok()?.ok()?;
+        Some(self.cut(chunk))
     }
 
     /// Whole reads bypass the cache, because inspections use them to find out whether a chunk still exists.
@@ -143,19 +157,18 @@ impl Read<'_> {
     }
 
     /// The error is the number of a shard that could not be read, or that may be wrong.
-    async fn read_parts(&self, parts: &[Part]) -> Result<Bytes, usize> {
+    async fn read_parts(&self, parts: &[Part]) -> Result<Vec<Bytes>, usize> {
         let began = self.shared.env.clock.now();
         let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
         let (pieces, crcs): (Vec<_>, Vec<_>) = try_join_all(reads).await?.into_iter().unzip();
         self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(began));
-        let bytes = if let [only] = pieces.as_slice() { only.clone() } else { Bytes::from(pieces.concat()) };
         // Moves and backups copy whole chunks without decrypting them, so nothing else would notice wrong bytes.
-        if self.is_whole() && crcs[0] != Some(crc_fast::crc32_iscsi(&bytes)) {
+        if self.is_whole() && crcs[0] != Some(crc_of_parts(&pieces)) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             tracing::error!(chunk = %self.stripe.id, "the data shards do not match the chunk's checksum");
             return Err(0);
         }
-        Ok(bytes)
+        Ok(pieces)
     }
 
     async fn read_part(&self, part: &Part) -> Result<(Bytes, Option<u32>), usize> {
@@ -186,18 +199,18 @@ impl Read<'_> {
         requested.ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
     }
 
-    async fn reconstruct(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
+    async fn reconstruct(&self, avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
         if self.is_whole() {
             return self.reconstruct_whole(avoid).await;
         }
         let result = self.shared.reconstructions.share(self.stripe, self.shared.env.clock.now());
         let chunk = result.get_or_try_init(|| self.reconstruct_whole(avoid)).await?;
-        Ok(self.cut(chunk))
+        Ok(vec![self.cut(chunk)])
     }
 
-    async fn reconstruct_whole(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
+    async fn reconstruct_whole(&self, avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
         let _memory = self.shared.reconstructions.admit(self.stripe).await;
-        let outcome = super::reconstruct(self.shared, self.stripe, avoid, Class::Foreground, self.deadline).await;
+        let outcome = reconstruct_parts(self.shared, self.stripe, avoid, Class::Foreground, self.deadline).await;
         if let Err(ChunkRepairError::Unavailable(_)) = &outcome {
             // Repair finds out which of them are missing, and reports the chunk while it is unreadable.
             for shard in self.stripe.id.shards(self.stripe.scheme).filter(|shard| !self.shared.local.has(*shard)) {
@@ -212,10 +225,14 @@ impl Read<'_> {
     }
 
     /// Copies the range, so that a slow client does not keep the whole chunk in memory.
-    fn cut(&self, chunk: &[u8]) -> Bytes {
-        if self.range.end == self.stripe.len {
-            self.shared.reconstructions.forget(self.stripe.id);
+    fn cut(&self, chunk: &[Bytes]) -> Bytes {
+        self.shared.reconstructions.note_read(self.stripe.id, &self.range);
+        let (mut bytes, mut offset) = (Vec::with_capacity(self.range.len()), 0);
+        for part in chunk {
+            let within = |at: u32| (at as usize).saturating_sub(offset).min(part.len());
+            bytes.extend_from_slice(&part[within(self.range.start)..within(self.range.end)]);
+            offset += part.len();
         }
-        Bytes::copy_from_slice(&chunk[self.range.start as usize..self.range.end as usize])
+        bytes.into()
     }
 }

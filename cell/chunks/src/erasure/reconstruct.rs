@@ -1,6 +1,6 @@
 //! Reconstructs a whole chunk from any sufficient set of its shards.
 
-use super::codec::{Piece, Stripe, majority, shard_len};
+use super::codec::{Piece, Stripe, join, majority, shard_len};
 use crate::{ChunkRepairError, ReadError, pace::Class, replicate::Shared};
 use bulkhead_cell_limits::REBUILD_HEDGE;
 use bulkhead_model::api::cell::Member;
@@ -28,6 +28,17 @@ pub(crate) async fn reconstruct(
     class: Class,
     deadline: Instant,
 ) -> Result<Bytes, ChunkRepairError> {
+    reconstruct_parts(shared, stripe, avoid, class, deadline).await.map(|parts| join(&parts))
+}
+
+/// Like [`reconstruct`], but does not copy the parts of the chunk into one buffer.
+pub(super) async fn reconstruct_parts(
+    shared: &Shared,
+    stripe: Stripe,
+    avoid: &[usize],
+    class: Class,
+    deadline: Instant,
+) -> Result<Vec<Bytes>, ChunkRepairError> {
     // After a checksum mismatch, each shard of the first attempt is left out once.
     let mut doubted: Option<Vec<usize>> = None;
     let mut left_out: Option<usize> = None;
@@ -79,7 +90,7 @@ pub(super) async fn read_piece(
 ) -> Result<Piece, ReadError> {
     let (id, len) = (stripe.shard(number), shard_len(stripe.scheme, stripe.len));
     let blocks = shared.read_from(member, id, 0..len, class, deadline).await?;
-    stripe.open(number, blocks.payload.data()).ok_or_else(|| {
+    stripe.open(number, &blocks.payload).ok_or_else(|| {
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
         tracing::error!(chunk = %stripe.id, number, node = %member.node, "a shard does not match its trailer");
         ReadError::Protocol("a shard that does not match its trailer".to_owned())

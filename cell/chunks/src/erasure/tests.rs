@@ -206,6 +206,44 @@ async fn the_slices_of_a_download_share_one_reconstruction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reconstruction_is_kept_until_all_slices_are_read_in_any_order() {
+    let cell = Cell::new(SHARDS_ONLY).await;
+    cell.free([shard(0)]);
+    cell.read(0..10).await.expect("read");
+    cell.take_reads();
+    for (range, reads) in [(PIECE + 1..LEN, 0), (10..PIECE + 1, 0), (LEN - 1..LEN, 1)] {
+        cell.read(range).await.expect("read");
+        assert_eq!(cell.take_reads().len(), reads);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slice_waits_for_a_running_reconstruction_unless_it_fails_or_is_slow() {
+    for (delay, succeeds, reads) in [(READ_HEDGE / 2, true, 0), (READ_HEDGE / 2, false, 1), (READ_HEDGE * 2, true, 1)] {
+        let cell = Cell::new(SHARDS_ONLY).await;
+        let result = cell.store.shared.reconstructions.share(CODED.stripe(id(1)), deadline());
+        let running = result.get_or_try_init(|| async move {
+            tokio::time::sleep(delay).await;
+            succeeds.then(|| vec![bytes(1, LEN)]).ok_or(())
+        });
+        assert_eq!(tokio::join!(running, cell.read(0..10)).1, Ok(()));
+        assert_eq!(cell.take_reads().len(), reads);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn coding_reads_the_local_copy_even_while_other_reads_use_it() {
+    let cell = Cell::new(CODED).await;
+    let mut members = cell.store.placed_on(id(1));
+    members[0].node = cell.store.node();
+    cell.store.set_topology(Topology::new(members));
+    cell.store.local().put(chunk(1, LEN), deadline()).await.expect("stored");
+    let _other = cell.store.shared.sources.begin(cell.store.node());
+    let (source, _) = cell.store.find_copy(wanted(), None, Class::Background, deadline()).await.expect("found");
+    assert_eq!(source.node, cell.store.node());
+}
+
+#[tokio::test(start_paused = true)]
 async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
     let cell = Cell::new(SHARDS_ONLY).await;
     *cell.world.hanging.lock() = [0, 3, 6].map(|number| cell.node_of(number)).to_vec();
@@ -260,7 +298,7 @@ async fn reconstruction_leaves_out_wrong_parity_with_a_valid_trailer() {
     let cell = Cell::new(SHARDS_ONLY).await;
     cell.free([0, 5].map(shard));
     let piece = bytes(2, PIECE).to_vec();
-    let trailer = CODED.stripe(id(1)).trailer(5, crc_fast::crc32_iscsi(&bytes(1, LEN)), &piece);
+    let trailer = CODED.stripe(id(1)).trailer(5, crc_fast::crc32_iscsi(&bytes(1, LEN)), crc_fast::crc32_iscsi(&piece));
     let wrong = Chunk { id: shard(5), account: account(), payload: Payload::seal([piece, trailer].concat().into()) };
     cell.holder(5).put(wrong, deadline()).await.expect("stored");
     assert_eq!(cell.read(0..LEN).await, Ok(()));

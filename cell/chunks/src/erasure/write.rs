@@ -8,8 +8,7 @@ use super::{
 };
 use crate::{
     ChunkId, ChunkRepairError, ChunkStore, Health, LocalStore, NodeError, PutError, ReadError, RepairRequest,
-    pace::Class,
-    payload::{Chunk, Payload},
+    pace::Class, payload::Chunk,
 };
 use bulkhead_model::{AccountId, api::cell::Member, erasure::Scheme};
 use bytes::Bytes;
@@ -153,8 +152,8 @@ impl ChunkStore {
     async fn encode(&self, wanted: RepairRequest, scheme: Scheme, chunk: Bytes) -> Result<Vec<Chunk>, String> {
         let encode = move || -> Result<Vec<Chunk>, String> {
             let shards = encode_verified(wanted.chunk, scheme, &chunk).map_err(|error| error.to_string())?;
-            let seal = |(id, shard)| Chunk { id, account: wanted.account, payload: Payload::seal(shard) };
-            Ok(wanted.chunk.shards(scheme).zip(shards).map(seal).collect())
+            let record = |(id, payload)| Chunk { id, account: wanted.account, payload };
+            Ok(wanted.chunk.shards(scheme).zip(shards).map(record).collect())
         };
         self.shared.env.tasks.blocking(encode).await.map_err(|error| error.to_string())?
     }

@@ -31,7 +31,7 @@ impl LocalStore {
         if bulkhead_service::faults::injected().drops() {
             return Ok(());
         }
-        if is_wrong_shard(chunk.id, chunk.payload.data()) {
+        if is_wrong_shard(chunk.id, &chunk.payload) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
             return Err(NodeError::Protocol("a shard that does not match its trailer".to_owned()));
         }

@@ -15,12 +15,13 @@ use bulkhead_cell_index::{
     encryption::{BLOCK_BYTES, TAG_BYTES, stored_bytes},
     record::BlobId,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use std::ops::Range;
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 const TAG: usize = TAG_BYTES as usize;
+const STORED_BLOCK: usize = BLOCK + TAG;
 
 /// A chunk of a blob. An inline body is the only chunk of its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +95,30 @@ impl BlobCipher {
         Ok(buffer.freeze().slice(start..start + range.len()))
     }
 
+    /// Like [`Self::decrypt`], for stored bytes in consecutive parts of any lengths.
+    ///
+    /// # Errors
+    /// As [`Self::decrypt`].
+    pub fn decrypt_parts(
+        &self,
+        chunk: ChunkPlace,
+        range: &Range<u32>,
+        stored: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, NotAuthentic> {
+        let len: usize = stored.iter().map(Bytes::len).sum();
+        if range.end > chunk.len || len != chunk.stored_range(range).len() {
+            return Err(NotAuthentic);
+        }
+        let mut start = range.start;
+        let decrypt = |run: Bytes| {
+            let blocks = run.len().div_ceil(STORED_BLOCK) as u32;
+            let plain = start..range.end.min((start / BLOCK_BYTES + blocks) * BLOCK_BYTES);
+            start = plain.end;
+            self.decrypt(chunk, &plain, run)
+        };
+        whole_blocks(stored, len).into_iter().map(decrypt).collect()
+    }
+
     fn of_block(&self, chunk: ChunkPlace, number: u32) -> (Nonce, Aad<[u8; 29]>) {
         let mut nonce = [0; NONCE_LEN];
         nonce[4..8].copy_from_slice(&chunk.index.to_be_bytes());
@@ -104,6 +129,36 @@ impl BlobCipher {
         aad[28] = u8::from(chunk.is_last && number + 1 == chunk.len.div_ceil(BLOCK_BYTES));
         (Nonce::assume_unique_for_key(nonce), Aad::from(aad))
     }
+}
+
+/// Regroups parts with a total of `len` bytes, so that no block spans two of them.
+fn whole_blocks(parts: Vec<Bytes>, len: usize) -> Vec<Bytes> {
+    if parts.len() <= 1 {
+        return parts;
+    }
+    // The block at each boundary is copied, and then takes memory twice. Allows that for one block in eight.
+    if parts.len() - 1 > len / (8 * STORED_BLOCK) {
+        return vec![Bytes::from(parts.concat())];
+    }
+    let (mut runs, mut block) = (Vec::new(), Vec::<u8>::new());
+    for mut part in parts {
+        if !block.is_empty() {
+            let taken = part.len().min(STORED_BLOCK - block.len());
+            block.reserve_exact(taken);
+            block.extend_from_slice(&part[..taken]);
+            part.advance(taken);
+        }
+        if block.len() == STORED_BLOCK {
+            runs.push(Bytes::from(std::mem::take(&mut block)));
+        }
+        let whole = part.len() / STORED_BLOCK * STORED_BLOCK;
+        block.extend_from_slice(&part[whole..]);
+        part.truncate(whole);
+        runs.push(part);
+    }
+    runs.push(Bytes::from(block));
+    runs.retain(|run| !run.is_empty());
+    runs
 }
 
 #[cfg(test)]
@@ -143,6 +198,23 @@ mod tests {
                 prop_assert!(read.is_ok_and(|read| read == plain[start..end]), "{:?} of {:?}", range, chunk);
             }
         }
+    }
+
+    #[test]
+    fn parts_are_decrypted_in_place_wherever_they_are_cut() {
+        let chunk = ChunkPlace::only(18 * BLOCK_BYTES + 9);
+        let (plain, range) = (content(chunk.len), BLOCK_BYTES + 3..chunk.len - 2);
+        let stored = cipher(1).encrypt(chunk, &plain).split_off(STORED_BLOCK);
+        let (edge, len) = (2 * STORED_BLOCK, stored.len());
+        for (first, second) in [(edge, 2 * edge), (edge - 1, edge + 1), (edge + 1, edge + 2), (edge + 5, len - 1)] {
+            let parts = [0..first, first..second, second..len].map(|part| Bytes::copy_from_slice(&stored[part]));
+            assert!(cipher(1).decrypt_parts(chunk, &range, parts[..2].to_vec()).is_err(), "a part is missing");
+            let address = parts[0][3..].as_ptr();
+            let read = cipher(1).decrypt_parts(chunk, &range, parts.into()).expect("authentic");
+            assert!(read.concat() == plain[BLOCK + 3..plain.len() - 2], "cut at {first} and {second}");
+            assert_eq!(read[0].as_ptr(), address);
+        }
+        assert_eq!(whole_blocks(vec![Bytes::from(vec![0_u8; edge + 1]); 2], 2 * edge + 2).len(), 1, "short parts");
     }
 
     #[test]
