@@ -47,9 +47,8 @@ mod tests {
     async fn the_azs_of_a_coded_cell_cannot_change() {
         let mut node = Node::formed().await;
         node.admin.identity.scheme = Some(Scheme::FivePlusFour);
-        let learner = r#"{"node":2,"az":"az-b","peer":"127.0.0.1:2"}"#;
-        add(State(node.admin.clone()), learner.into()).await.expect("a learner holds no shards");
         let set = |voters: &str| set_voters(State(node.admin.clone()), format!(r#"{{"voters":{voters}}}"#).into());
+        // Node 1 is the only member in its AZ.
         let refused = set("[2]").await;
         assert!(matches!(refused, Err(AdminError::Invalid(_))), "{refused:?}");
         set("[1]").await.expect("the same AZs");
