@@ -272,6 +272,8 @@ pub const REPORT_KEPT: Duration = Duration::from_hours(7 * 24);
 /// Pause between two checks of an awaited condition.
 pub const POLL_PAUSE: Duration = Duration::from_millis(100);
 
+/// Changed keys that are remembered for one reader of a table. After more changes it reads the whole table again.
+pub const TRACKED_KEYS_MAX: usize = 100_000;
 /// Block cache of the directory, bytes.
 pub const DIRECTORY_CACHE_BYTES: u64 = 32 << 20;
 /// Log bytes after which the directory takes a checkpoint.

@@ -2,14 +2,17 @@
 
 use super::{
     caller,
+    changes::{AccountWatch, Cached, Listeners, Tracker},
     command::{DisasterCommand, Done, Outcome, Proposal, Refusal},
-    format,
+    format, keys, read,
+    record::Cell,
 };
 use crate::limits::{DIRECTORY_DEADLINE, POLL_PAUSE, VERSION_TIMEOUT};
-use bulkhead_model::tombstone::Tombstone;
+use bulkhead_model::{AccountId, CellId, tombstone::Tombstone};
 use bulkhead_replica::{ProposeError, Replica, StoreError, View};
 use bulkhead_service::Env;
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::{sync::Notify, time::Instant};
 
 /// Why a command or a read of the directory failed.
@@ -34,12 +37,21 @@ pub struct Directory {
     replica: Replica,
     env: Env,
     changed: Arc<Notify>,
+    pub(super) listeners: Arc<Listeners>,
+    cells: Arc<Mutex<Cached<CellId, Cell>>>,
 }
 
 impl Directory {
     /// Wraps a replica whose machine is [`crate::machine::DirectoryMachine`].
     pub fn new(replica: Replica, env: Env) -> Self {
-        Self { replica, env, changed: Arc::default() }
+        let listeners = Arc::<Listeners>::default();
+        replica.observe(Arc::<Listeners>::clone(&listeners));
+        let cells = Cached::new(
+            Tracker::new(keys::CELLS, ""),
+            |key| read::text_id("cell", key),
+            |value| Ok(Some(format::decode(value)?)),
+        );
+        Self { replica, env, changed: Arc::default(), listeners, cells: Arc::new(Mutex::new(cells)) }
     }
 
     /// Waits up to [`VERSION_TIMEOUT`] until all nodes of the control plane can read format `version`; false when they cannot.
@@ -104,8 +116,19 @@ impl Directory {
     }
 
     /// A cell's record in this node's own state, which may be stale.
-    pub fn local_cell(&self, cell: &bulkhead_model::CellId) -> Result<Option<super::record::Cell>, DirectoryError> {
-        Ok(super::read::cell(&self.replica.local_view(), cell)?)
+    pub fn local_cell(&self, cell: &CellId) -> Result<Option<Cell>, DirectoryError> {
+        Ok(read::cell(&self.replica.local_view(), cell)?)
+    }
+
+    /// All cells in this node's own state. Decodes only the records that have changed since the last call.
+    pub fn local_cells(&self) -> Result<Arc<BTreeMap<CellId, Cell>>, StoreError> {
+        self.cells.lock().get(self)
+    }
+
+    /// Watches an account's record, deletion, move, copies, failovers, backups, restores and tombstones. Also watches the nodes, state and
+    /// drain of every cell, the backup plan and the hold. Create the watch before reading any of them.
+    pub fn watch(&self, account: AccountId) -> AccountWatch {
+        AccountWatch::new(Arc::clone(&self.listeners), account)
     }
 
     /// The replica, for its status.

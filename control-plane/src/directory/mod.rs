@@ -6,6 +6,7 @@
 pub mod apply;
 pub mod caller;
 pub mod change_set;
+pub mod changes;
 pub mod command;
 pub mod format;
 pub mod handle;
@@ -14,4 +15,5 @@ pub mod read;
 pub mod record;
 pub mod rules;
 
+pub use changes::AccountWatch;
 pub use handle::{Directory, DirectoryError};

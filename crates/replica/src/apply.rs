@@ -205,6 +205,13 @@ pub(crate) fn apply_batch(
     if let Some(version) = version {
         store.raised(version);
     }
+    for observer in store.observers.read().iter() {
+        if overlay.deleted_ranges().is_empty() {
+            observer.written(&mut overlay.rows());
+        } else {
+            observer.replaced();
+        }
+    }
     let mut digests = store.digests.lock();
     entries.iter().zip(changes).for_each(|(entry, digest)| digests.add(entry.log_id.index, digest));
     Ok(Some(outcomes))

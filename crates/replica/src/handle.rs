@@ -4,7 +4,7 @@
 
 use crate::{
     limits::{ELECTION_MAX, LEADER_PAUSE, RAFT_ENTRY_BYTES_MAX, SMALL_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
-    machine::Machine,
+    machine::{Machine, Observer},
     medium::{Backend, Medium},
     membership::{Membership, MembershipError, successors},
     memory::MemoryDisk,
@@ -252,6 +252,11 @@ impl Replica {
     /// Resolves when the quorum is lost, so that work that needs other nodes can stop waiting for them.
     pub async fn quorum_lost(&self) {
         self.parts.proposals.quorum.lost().await;
+    }
+
+    /// Reports every later change of this node's state to `observer`.
+    pub fn observe(&self, observer: Arc<dyn Observer>) {
+        self.parts.store.observers.write().push(observer);
     }
 
     /// The state as this node has it now, possibly behind the group.

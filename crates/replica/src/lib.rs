@@ -41,7 +41,7 @@ mod version;
 mod watch;
 
 pub use handle::{FormError, OpenError, ProposeError, ReadError, Replica, ReplicaConfig, Status};
-pub use machine::{Applied, Cursor, Family, Machine, Mutation, Reader, StoreError};
+pub use machine::{Applied, Cursor, Family, Machine, Mutation, Observer, Reader, StoreError};
 pub use membership::MembershipError;
 pub use memory::{MemoryDisk, MemoryStore};
 pub use reports::ReportPart;

@@ -127,6 +127,15 @@ pub trait Machine: Send + Sync + 'static {
     }
 }
 
+/// Learns which rows have changed on this node. Called after the write and before anybody who waits for it continues, so it must be quick.
+pub trait Observer: Send + Sync + 'static {
+    /// Receives the changed rows of one batch, each with its new value or `None` if it was deleted.
+    fn written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>);
+
+    /// Any row may have changed: a checkpoint was installed, or a range was deleted.
+    fn replaced(&self);
+}
+
 /// The result of one command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {

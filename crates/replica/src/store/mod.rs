@@ -29,7 +29,7 @@ pub(crate) use overlay::Overlay;
 pub use view::View;
 
 use crate::{
-    machine::{Family, StoreError},
+    machine::{Family, Observer, StoreError},
     medium::Medium,
     resources::Resources,
     types::{LogId, StoredMembership, position},
@@ -66,6 +66,7 @@ pub(crate) struct Store {
     /// The group's format version, as far as it is applied here.
     version: AtomicU8,
     pub digests: Mutex<crate::digests::Digests>,
+    pub observers: RwLock<Vec<Arc<dyn Observer>>>,
 }
 
 /// What a database has applied.
@@ -109,6 +110,7 @@ impl Store {
         let at = position(found.last.as_ref());
         Ok(Self {
             digests: Mutex::default(),
+            observers: RwLock::default(),
             dir,
             families,
             cache_bytes,
@@ -214,6 +216,7 @@ impl Store {
         let database = Arc::new(database);
         let old = std::mem::replace(&mut *self.current.write(), Arc::clone(&database));
         old.doom();
+        self.observers.read().iter().for_each(|observer| observer.replaced());
         let at = position(expected);
         let hardening = self.hardening.lock();
         self.hardened.store(at, Ordering::Release);
