@@ -186,6 +186,10 @@ pub const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 pub const ENDPOINT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Deadline of one call to the admin API of one node of a cell.
 pub const CELL_CALL_DEADLINE: Duration = Duration::from_secs(4);
+/// How often a cell's public key is fetched again. The key changes only if the cell loses that part of its index.
+pub const PUBLIC_KEY_CACHED: Duration = Duration::from_secs(600);
+/// How long a cell counts as too old for tickets before it is asked again.
+pub const OLD_FORMAT_CACHED: Duration = Duration::from_secs(1);
 /// How long the CLI waits for a response. Longer than the server's own deadline.
 pub const API_TIMEOUT: Duration = Duration::from_secs(30);
 const _: () = assert!(API_TIMEOUT.as_secs() > REQUEST_DEADLINE.as_secs());

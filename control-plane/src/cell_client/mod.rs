@@ -8,6 +8,7 @@ pub mod disks;
 mod endpoint_status;
 mod moves;
 mod recovery;
+pub mod tickets;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
@@ -106,12 +107,13 @@ pub struct Cells {
     clients: Arc<Mutex<HashMap<CellId, (Identity, Client)>>>,
     /// The node of each cell that answered last. It is tried first, because each call to a hanging node costs a full timeout.
     answered: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
+    keys: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
 impl Cells {
     /// Takes the nodes from the directory and the tokens from the provisioner, and calls over `wire`.
     pub fn new(directory: Directory, tokens: Tokens, wire: Wire, env: Env) -> Self {
-        Self { directory, tokens, wire, env, clients: Arc::default(), answered: Arc::default() }
+        Self { directory, tokens, wire, env, clients: Arc::default(), answered: Arc::default(), keys: Arc::default() }
     }
 
     /// A client for the nodes' S3 listeners. Its requests are signed instead of carrying a token.
@@ -123,6 +125,7 @@ impl Cells {
     pub fn forget(&self, cell: &CellId) {
         self.clients.lock().remove(cell);
         self.answered.lock().remove(cell);
+        self.keys.lock().remove(cell);
     }
 
     /// Has the cell delete what a suspended account holds. To be repeated until nothing is left.

@@ -196,6 +196,22 @@ pub enum Call {
     AwaitEndpointUploads {
         epoch: Epoch,
     },
+    /// Like `Back`, with a key that the caller cannot open.
+    BackSealed {
+        follower: String,
+        position: Bytes,
+        stored: Bytes,
+        key: crate::ticket::SealedKey,
+    },
+    /// The same for `Restore`.
+    RestoreSealed {
+        began: Epoch,
+        step: u64,
+        page: Bytes,
+        bodies: Vec<(u128, Bytes)>,
+        lost: Vec<u128>,
+        key: crate::ticket::SealedKey,
+    },
 }
 
 impl Call {
@@ -235,6 +251,8 @@ impl Call {
             | Self::Rescue(_)
             | Self::Back { .. }
             | Self::Restore { .. }
+            | Self::BackSealed { .. }
+            | Self::RestoreSealed { .. }
             | Self::PutBack { .. }
             | Self::RestoreObject(_)
             | Self::KeepRegion

@@ -19,6 +19,7 @@ pub mod replication;
 pub mod rescue;
 pub mod standby;
 mod state;
+pub mod ticket;
 mod transfer;
 pub mod undo;
 

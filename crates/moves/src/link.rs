@@ -4,11 +4,13 @@ use crate::{
     Order,
     call::{self, Call, Chunk, Failure, Status, Terms},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
+    ticket::{PEER_HEADER, PublicKey, Ticket},
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::cell::UndoLog};
 use bulkhead_service::client::{Client, Endpoints, full};
 use futures::future::join_all;
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode, header::AUTHORIZATION};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::{
     net::SocketAddr,
@@ -27,6 +29,8 @@ pub struct Link {
     client: Client,
     nodes: Arc<[SocketAddr]>,
     current: Arc<AtomicUsize>,
+    ticket: Option<Arc<Mutex<Ticket>>>,
+    peer: Option<PublicKey>,
 }
 
 impl Link {
@@ -34,7 +38,25 @@ impl Link {
     pub fn new(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr]) -> Self {
         // Accounts that move at the same time begin with different nodes.
         let first = usize::try_from(account.value() % 1_000).unwrap_or_default();
-        Self { cell, account, client, nodes: nodes.into(), current: Arc::new(first.into()) }
+        Self { cell, account, client, nodes: nodes.into(), current: Arc::new(first.into()), ticket: None, peer: None }
+    }
+
+    /// A worker's link. `client` must have no token.
+    pub fn with_ticket(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr], ticket: Ticket) -> Self {
+        Self { ticket: Some(Arc::new(Mutex::new(ticket))), ..Self::new(cell, account, client, nodes) }
+    }
+
+    /// Replaces the ticket of this link and of its clones and forks. Does nothing to a link with the admin token.
+    pub fn renew(&self, ticket: Ticket) {
+        if let Some(current) = &self.ticket {
+            *current.lock() = ticket;
+        }
+    }
+
+    /// Makes the cell seal secrets to `peer` on calls with the admin token.
+    #[must_use]
+    pub fn paired(self, peer: PublicKey) -> Self {
+        Self { peer: Some(peer), ..self }
     }
 
     /// A link that makes its own choice of a node, for calls that run side by side.
@@ -118,7 +140,15 @@ impl Link {
             let address = address.ok_or_else(|| Failure::Permanent("the cell has no nodes".into()))?;
             let request =
                 self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
-            let request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
+            let mut request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
+            if let Some(ticket) = &self.ticket {
+                request.headers_mut().insert(AUTHORIZATION, ticket.lock().header()?);
+            }
+            if let Some(PublicKey(peer)) = self.peer {
+                request
+                    .headers_mut()
+                    .insert(PEER_HEADER, HeaderValue::try_from(hex::encode(peer)).expect("hex digits"));
+            }
             let answer = self.client.call(request, patience, MESSAGE_BYTES_MAX).await;
             let answer = answer.map_err(|error| Failure::Transient(error.to_string()))?;
             match answer.status() {
