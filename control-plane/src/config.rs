@@ -69,6 +69,8 @@ pub struct Config {
     pub headroom: HeadroomConfig,
     #[serde(default)]
     pub moves: MovesConfig,
+    #[serde(default)]
+    pub workers: WorkersConfig,
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the same value on all nodes.
     #[serde(default)]
     pub restore_days: u64,
@@ -98,6 +100,17 @@ pub struct Config {
     /// Allows plain HTTP between machines when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
+}
+
+/// Transfer workers.
+#[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct WorkersConfig {
+    /// File containing the token that workers authenticate with. Defaults to `worker.token` in the directory of `machine_token_file`.
+    pub token_file: Option<PathBuf>,
+    /// The region in which this node runs. If no worker is available, the node transfers the data of accounts that allow this region. Defaults to the
+    /// region in `[provision]`.
+    pub region: Option<String>,
 }
 
 fn default_az() -> Az {
@@ -221,6 +234,10 @@ keep_days = 7
 at_once = 4
 bytes_per_second = 67108864
 automatic = false
+
+[workers]
+token_file = "/etc/bulkhead/worker.token"
+region = "us-east-1"
 
 [sso]
 issuer = "https://id.example.org"

@@ -1,7 +1,7 @@
-//! The control plane and the host agent. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
+//! The control plane, the host agent and the transfer worker. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
 //!
-//! Tenants' reads and writes do not depend on the control plane. For moves, replication and backups it relays pages and chunks without decrypting
-//! objects, and never stores a secret in the clear.
+//! Tenants' reads and writes do not depend on the control plane. Workers transfer the data of moves, standbys, replication and backups
+//! without decrypting objects. The directory never stores a secret in the clear.
 
 pub mod access;
 pub mod accounts;
@@ -16,6 +16,7 @@ pub mod certification;
 pub mod config;
 pub mod context;
 pub mod directory;
+pub mod dispatch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod hosts;
@@ -37,6 +38,8 @@ pub mod secrets;
 pub mod server;
 pub mod settings;
 pub mod transfers;
+pub mod worker;
+pub mod workers;
 
 pub use bulkhead_s3_client as s3;
 

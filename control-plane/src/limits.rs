@@ -6,6 +6,7 @@ pub mod hosts;
 pub mod rollouts;
 pub mod sessions;
 pub mod standbys;
+pub mod workers;
 
 use std::time::Duration;
 

@@ -10,6 +10,7 @@ use crate::{
     config::Config,
     context::{Context, config::SnapshotConfig, expiries::Expiries, health::HealthWatch, trust::Trust, watch::Watch},
     directory::Directory,
+    dispatch::{Dispatcher, Site},
     hosts::controller::KeepHosts,
     http::{access::Tokens, sessions::Sessions},
     limits::{
@@ -37,6 +38,7 @@ use crate::{
         replication::controller::Replicators,
         standbys::controller::workers::Standbys,
     },
+    workers::controller::TrackWorkers,
 };
 use bulkhead_model::api::control_plane::Process;
 use bulkhead_replica::{FormError, MemoryDisk, OpenError, Replica, ReplicaConfig};
@@ -136,8 +138,10 @@ impl Node {
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
         let certifier = Certifier::new(&config.certification, env.clock.clone())?;
         warn_of_risks(&config, &provisioner, &certifier);
+        let cells = Cells::new(directory.clone(), provisioner.tokens(), wire.clone(), env.clone());
         let cx = Context {
-            cells: Cells::new(directory.clone(), provisioner.tokens(), wire.clone(), env.clone()),
+            dispatcher: dispatcher(&config, &directory, &cells, &provisioner, &env),
+            cells,
             directory,
             provisioner,
             certifier,
@@ -204,7 +208,15 @@ fn tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
     let (admin, machine) = (config::read_token(&config.token_file)?, config::read_token(&config.machine_token_file)?);
     let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
-    Ok(Tokens { admin, machine, sessions })
+    let beside = || config.machine_token_file.with_file_name("worker.token");
+    Ok(Tokens { admin, machine, worker_file: config.workers.token_file.clone().unwrap_or_else(beside), sessions })
+}
+
+fn dispatcher(config: &Config, directory: &Directory, cells: &Cells, provisioner: &Provisioner, env: &Env) -> Dispatcher {
+    let default = provisioner.region().to_owned();
+    let node = config.workers.region.clone().unwrap_or_else(|| default.clone());
+    let site = Site { node, default, is_local: provisioner.local().is_some() && config.workers.region.is_none() };
+    Dispatcher::new(directory.clone(), cells.clone(), site, config.moves.bytes_per_second, env.clone())
 }
 
 /// The listener for machines that join, if the fleet has hosts.
@@ -297,6 +309,7 @@ fn start_jobs(
     cx.control(headroom);
     cx.control(RollOutSettings(cx.clone()));
     cx.control(Roller::new(cx.clone()));
+    cx.control(TrackWorkers::new(cx.clone()));
     cx.control_pool(Movers { inspections: Arc::clone(&inspections) });
     cx.control_pool(Standbys { inspections });
     cx.control_pool(Backups::default());

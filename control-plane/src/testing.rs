@@ -17,6 +17,7 @@ use crate::{
         command::{Command, Proposal},
         record::Certified,
     },
+    dispatch::{Dispatcher, Site},
     http::{access::Tokens, sessions::Sessions},
     limits::sessions::SESSION_MINUTES,
     machine::DirectoryMachine,
@@ -117,8 +118,11 @@ impl World {
         let clock = env.clock.clone();
         std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
         let provisioner = provisioner(dir.path(), &directory, &env);
+        let cells = Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone());
+        let site = Site { node: "us-east-1".into(), default: "us-east-1".into(), is_local: false };
         let cx = Context {
-            cells: Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone()),
+            dispatcher: Dispatcher::new(directory.clone(), cells.clone(), site, 1 << 30, env.clone()),
+            cells,
             provisioner,
             certifier: Certifier::with_key(SigningKey::from_seed(&SEED).verifying(), false, clock.clone()),
             watch: Watch::new(clock.clone()),
@@ -298,7 +302,7 @@ fn router(cx: &Context, publisher: &Arc<Publisher>) -> Router {
 pub fn tokens(env: &Env) -> Tokens {
     let token = |text| Token::new(text).expect("long enough");
     let sessions = Sessions::new(Some(&token(PEER)), SESSION_MINUTES, None, env);
-    Tokens { admin: token(ADMIN), machine: token(MACHINE), sessions }
+    Tokens { admin: token(ADMIN), machine: token(MACHINE), worker_file: PathBuf::new(), sessions }
 }
 
 async fn replica(dir: &TempDir, machine: Arc<dyn Machine>, env: &Env) -> Replica {

@@ -57,6 +57,7 @@ mod unsent;
 mod usage;
 mod user;
 mod who;
+mod worker;
 mod write_off;
 
 #[cfg(test)]
@@ -194,6 +195,9 @@ enum Command {
     /// Show and change settings of running routers and cells.
     #[command(subcommand, after_help = "Example: bulkhead setting list")]
     Setting(setting::Command),
+    /// List and remove transfer workers.
+    #[command(subcommand, after_help = "Example: bulkhead worker list")]
+    Worker(worker::Command),
     /// Manage API tokens for the control plane.
     #[command(subcommand, after_help = "Example: bulkhead token list")]
     Token(token::Command),
@@ -340,6 +344,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Slo { account } => slo::show(&settings.connect()?, account).await,
         Command::Usage(usage) => usage.run(&settings.connect()?).await,
         Command::Setting(command) => command.run(&settings.connect()?).await,
+        Command::Worker(command) => command.run(&settings.connect()?).await,
         Command::Token(command) => command.run(&settings.connect()?).await,
         Command::Login(login) => login.run(settings).await,
         Command::Logout(logout) => logout.run().await,

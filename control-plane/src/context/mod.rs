@@ -13,7 +13,7 @@ pub mod trust;
 pub mod watch;
 pub mod workers;
 
-use crate::{cell_client::Cells, certification::Certifier, directory::Directory, provision::Provisioner};
+use crate::{cell_client::Cells, certification::Certifier, directory::Directory, dispatch::Dispatcher, provision::Provisioner};
 use bulkhead_model::NodeId;
 use bulkhead_service::{Env, jobs::Runner};
 use config::{HeadroomConfig, MovesConfig};
@@ -31,6 +31,7 @@ use watch::Watch;
 pub struct Context {
     pub directory: Directory,
     pub cells: Cells,
+    pub dispatcher: Dispatcher,
     pub provisioner: Provisioner,
     pub certifier: Certifier,
     pub watch: Watch,

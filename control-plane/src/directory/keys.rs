@@ -114,6 +114,8 @@ pub const INVITATIONS: &str = "invitation/";
 pub const REMOVED_HOSTS: &str = "removed-host/";
 /// Prefix of the keys of [`acme`]. Since version 12.
 pub const ACME: &str = "acme/";
+/// Prefix of the keys of [`worker`]. Since version 12.
+pub const WORKERS: &str = "worker/";
 
 const fn family(index: u8, name: &'static str) -> Family {
     Family { index, name, large_values: false }
@@ -202,6 +204,11 @@ pub fn drain(cell: &CellId) -> Vec<u8> {
 /// Key in [`META`] of the state of an ACME certificate.
 pub fn acme(id: &str) -> Vec<u8> {
     format!("{ACME}{id}").into()
+}
+
+/// Key in [`META`] of a transfer worker.
+pub fn worker(name: &str) -> Vec<u8> {
+    format!("{WORKERS}{name}").into()
 }
 
 /// Key in [`META`] of a host.

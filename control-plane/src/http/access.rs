@@ -61,6 +61,8 @@ pub struct Tokens {
     pub admin: Token,
     /// For routers and cells: routing, buckets, settings and status.
     pub machine: Token,
+    /// The file with the token of transfer workers. The file need not exist.
+    pub worker_file: std::path::PathBuf,
     /// Issues and checks the tokens of sessions.
     pub sessions: Sessions,
 }

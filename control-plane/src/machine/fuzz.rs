@@ -4,7 +4,7 @@ use crate::{
     accounts::record::Deletion,
     acme::{command::AcmeCommand, record::AcmeRecord},
     directory::{
-        command::{DisasterCommand, Envelope, Outcome, hosts::HostCommand},
+        command::{DisasterCommand, Envelope, Outcome, hosts::HostCommand, workers::WorkerCommand},
         format::{Record, decode, encode},
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
@@ -17,6 +17,7 @@ use crate::{
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             rollout::{BuildRollout, Proofs},
             setting::SettingsVersion,
+            workers::WorkerRecord,
         },
     },
     hosts::record::Invitation,
@@ -40,7 +41,7 @@ pub fn directory_records(input: &[u8]) {
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
         HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
         Envelope<MoveCommand>, Envelope<HostCommand>, Envelope<RolloutCommand>, Envelope<StandbyCommand>, Envelope<BackupCommand>, Envelope<DisasterCommand>,
-        AcmeRecord, Envelope<AcmeCommand>,
+        AcmeRecord, Envelope<AcmeCommand>, WorkerRecord, Envelope<WorkerCommand>,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     directory::{
         apply::{generation, idempotent, operations, tombstones},
         change_set::{ChangeSet, Decision, Stop},
-        command::{self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand},
+        command::{self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand, workers::WorkerCommand},
         format, keys,
     },
     hosts, monitoring,
@@ -67,6 +67,7 @@ impl Machine for DirectoryMachine {
             BackupCommand::TAG => run(view, command, backups::apply::run),
             DisasterCommand::TAG => run(view, command, disaster),
             AcmeCommand::TAG => run(view, command, acme::apply::run),
+            WorkerCommand::TAG => run(view, command, crate::workers::apply::run),
             _ => run(view, command, decide),
         }
     }

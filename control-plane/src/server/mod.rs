@@ -21,6 +21,7 @@ use crate::{
     routing::{self, publisher::Publisher},
     settings,
     transfers::{backups, moves, standbys},
+    workers,
 };
 use axum::{Extension, Json, Router, extract::DefaultBodyLimit, middleware};
 use std::sync::Arc;
@@ -45,6 +46,7 @@ const SUBJECTS: &[fn(Routes) -> Routes] = &[
     routing::api::routes,
     settings::api::routes,
     standbys::api::routes,
+    workers::api::routes,
 ];
 
 /// All routes, each behind the check of its caller.

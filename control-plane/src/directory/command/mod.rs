@@ -25,6 +25,7 @@ pub mod hosts;
 pub mod outcome;
 pub mod probes;
 pub mod recovery;
+pub mod workers;
 
 pub use envelope::{CommandSet, Envelope, Proposal, tag, variant_name};
 pub use outcome::{Done, Outcome, Refusal};

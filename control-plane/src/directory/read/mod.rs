@@ -4,6 +4,7 @@ pub mod backups;
 pub mod hosts;
 pub mod moves;
 pub mod tombstones;
+pub mod workers;
 
 use super::{
     format::{self, Record},

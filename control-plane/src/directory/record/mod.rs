@@ -21,6 +21,7 @@ pub mod hosts;
 pub mod moves;
 pub mod rollout;
 pub mod setting;
+pub mod workers;
 
 /// A tenant and its place: cell, epoch, and what is reserved there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

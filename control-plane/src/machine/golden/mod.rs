@@ -233,3 +233,4 @@ mod v6;
 mod v7;
 mod v8;
 mod v9;
+mod workers;

@@ -97,10 +97,11 @@ pub enum Kind {
     RootKeyUnusable,
     RouterDown,
     StandbyBehind,
+    WorkerDown,
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 33] = [
+    pub const ALL: [(Self, &'static str); 34] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::BackupOld, "backup-old"),
@@ -134,6 +135,7 @@ impl Kind {
         (Self::RootKeyUnusable, "root-key-unusable"),
         (Self::RouterDown, "router-down"),
         (Self::StandbyBehind, "standby-behind"),
+        (Self::WorkerDown, "worker-down"),
     ];
 
     pub fn name(self) -> &'static str {

@@ -1,0 +1,21 @@
+//! Directory commands for transfer workers. Formats are frozen.
+
+use super::CommandSet;
+use crate::directory::{format::V12, record::workers::WorkerRecord};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerCommand {
+    /// Stores the record of a worker. A worker that is down and has been removed is not added again.
+    NoteWorker { name: String, record: WorkerRecord },
+    /// Succeeds even if there is no such worker.
+    RemoveWorker { name: String },
+}
+
+impl CommandSet for WorkerCommand {
+    const TAG: Option<u32> = Some(66);
+
+    fn version(&self) -> u8 {
+        V12
+    }
+}

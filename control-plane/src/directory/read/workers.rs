@@ -1,0 +1,13 @@
+//! Reads the records of transfer workers.
+
+use super::{get, text_id, within};
+use crate::directory::{keys, record::workers::WorkerRecord};
+use bulkhead_replica::{Reader, StoreError};
+
+pub fn worker(view: &dyn Reader, name: &str) -> Result<Option<WorkerRecord>, StoreError> {
+    get(view, keys::META, &keys::worker(name))
+}
+
+pub fn all(view: &dyn Reader) -> Result<Vec<(String, WorkerRecord)>, StoreError> {
+    within(view, keys::WORKERS, |rest| text_id("a transfer worker", rest))
+}

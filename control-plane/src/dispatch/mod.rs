@@ -1,0 +1,124 @@
+//! Runs the data path of transfers on workers. Controllers start [`Job`]s and act on their reports.
+//!
+//! ```text
+//!  controller ─► Job ─► supervise ─► connections ◄═ polls, reports ═ worker ─► execute ─► Task
+//! ```
+//!
+//! This module must not know what any task does.
+
+mod choose;
+pub mod connections;
+pub mod execute;
+mod supervise;
+pub mod task;
+pub mod wire;
+
+pub use choose::Site;
+
+use crate::{
+    cell_client::{Cells, tickets::Access},
+    directory::Directory,
+};
+use bulkhead_model::AccountId;
+use bulkhead_moves::{Window, call::Failure};
+use bulkhead_service::Env;
+use connections::Connections;
+use execute::Kind;
+use futures::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
+use std::{marker::PhantomData, sync::Arc};
+use supervise::Supervisor;
+use task::Task;
+use tokio::sync::watch;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Dispatcher {
+    pub connections: Arc<Connections>,
+    directory: Directory,
+    cells: Cells,
+    site: Arc<Site>,
+    /// Shared by the jobs of the built-in worker.
+    window: Window,
+    bytes_per_second: u64,
+    env: Env,
+}
+
+impl Dispatcher {
+    /// `bytes_per_second` limits each job.
+    pub fn new(directory: Directory, cells: Cells, site: Site, bytes_per_second: u64, env: Env) -> Self {
+        let connections = Arc::new(Connections::new(env.clone()));
+        Self { connections, directory, cells, site: Arc::new(site), window: Window::default(), bytes_per_second, env }
+    }
+
+    /// The number of connected worker processes.
+    pub fn workers(&self) -> usize {
+        self.connections.all().len()
+    }
+
+    /// Describes a job that handles the data of `account`. Workers in the region of the last access are preferred.
+    pub fn job<T: Task>(&self, account: AccountId, accesses: Vec<Access>, task: T) -> Job<T> {
+        let ((progress, reports), task) = (watch::channel(String::new()), execute::encode(&task));
+        let (dispatcher, kind) = (self.clone(), Kind::of::<T>());
+        let supervisor = Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
+        Job { supervisor, running: Mutex::new(None), reports, task: PhantomData }
+    }
+}
+
+/// A task on a worker. Dropping the job tells the worker to stop, but does not wait for that.
+pub struct Job<T> {
+    supervisor: Arc<Supervisor>,
+    /// The mutex only makes the job `Sync`.
+    running: Mutex<Option<BoxFuture<'static, Result<String, Failure>>>>,
+    reports: watch::Receiver<String>,
+    task: PhantomData<T>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Update<R> {
+    Progress(R),
+    Done(R),
+}
+
+impl<T: Task> Job<T> {
+    /// Keeps the job in the leader's process. Required if the task contains a key that could not be sealed because its cell runs an older build.
+    #[must_use]
+    pub fn built_in_only(mut self) -> Self {
+        Arc::make_mut(&mut self.supervisor).is_built_in_only = true;
+        self
+    }
+
+    /// Starts the task unless it is running, and waits for its next report. Tickets are renewed and workers are replaced only during this call, which is
+    /// safe to cancel.
+    ///
+    /// # Errors
+    /// The task's own failure, or [`Failure::Transient`] if no worker can run it.
+    pub async fn next(&mut self) -> Result<Update<T::Report>, Failure> {
+        let decode = |report: &str| {
+            let unreadable = |error| Failure::Transient(format!("cannot read the worker's report: {error}"));
+            serde_json::from_str(report).map_err(unreadable)
+        };
+        let running = self.running.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
+        tokio::select! {
+            biased;
+            Ok(()) = self.reports.changed() => decode(&self.reports.borrow_and_update()).map(Update::Progress),
+            ended = running => {
+                *self.running.get_mut() = None;
+                self.reports.mark_unchanged();
+                decode(&ended?).map(Update::Done)
+            }
+        }
+    }
+
+    /// Runs the task to its end, ignoring progress.
+    ///
+    /// # Errors
+    /// As for [`Job::next`].
+    pub async fn finish(mut self) -> Result<T::Report, Failure> {
+        loop {
+            if let Update::Done(report) = self.next().await? {
+                return Ok(report);
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! `bulkhead-worker`: one transfer worker.
+
+use super::{Config, Worker};
+use anyhow::Context as _;
+use bulkhead_service::{
+    Env, config, fail_point, open_files, shutdown,
+    telemetry::{self, Identity},
+};
+use clap::Parser;
+use std::{path::Path, process::ExitCode};
+
+/// Run a transfer worker, which copies data for moves, standbys, backups and replication.
+#[derive(Parser)]
+#[command(name = "bulkhead-worker", version = bulkhead_service::build::own())]
+pub struct Arguments {
+    #[command(flatten)]
+    config: config::Arguments,
+}
+
+/// Runs the program with the arguments of this process.
+#[tokio::main]
+pub async fn main() -> ExitCode {
+    match Arguments::parse().config.file::<Config>() {
+        Ok(file) => shutdown::exit_code("bulkhead-worker", run(file).await),
+        Err(done) => done,
+    }
+}
+
+async fn run(file: &Path) -> anyhow::Result<()> {
+    let (config, env): (Config, _) = (config::load(file)?, Env::system());
+    let identity = Identity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
+    let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
+    open_files::raise()?;
+    fail_point::arm(config.admin.ip().is_loopback())?;
+    let worker = Worker::start(config, env, telemetry.metrics()).await?;
+    shutdown::requested().await.context("waiting for a signal")?;
+    worker.stop().await;
+    telemetry.shutdown().await;
+    Ok(())
+}

@@ -1,0 +1,33 @@
+//! Endpoint definitions shared by the server, workers and the CLI.
+
+#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+
+use crate::{
+    dispatch::wire::{JobReports, WorkerOrders, WorkerPoll},
+    http::endpoint::Endpoint,
+};
+use bulkhead_model::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+pub const LIST: Endpoint<(), Vec<Worker>> = Endpoint::get("/v1/workers", "List transfer workers.");
+pub const REMOVE: Endpoint<(), (), 1> = Endpoint::delete("/v1/workers/{name}", "Remove a worker that is down.");
+pub const POLL: Endpoint<WorkerPoll, WorkerOrders, 1> =
+    Endpoint::ask("/v1/workers/{name}/poll", "Wait for orders. Requires the worker's token.").anonymous();
+pub const REPORT: Endpoint<JobReports, (), 1> =
+    Endpoint::ask("/v1/workers/{name}/reports", "Report the state of jobs. Requires the worker's token.")
+        .anonymous()
+        .status(204);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Worker {
+    pub name: String,
+    pub region: String,
+    /// The address of the worker's health checks and metrics.
+    pub admin: SocketAddr,
+    pub build: String,
+    pub down_since: Option<Timestamp>,
+    /// The number of running jobs. Only the control plane's leader reports it.
+    pub jobs: Option<usize>,
+}

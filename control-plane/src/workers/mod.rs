@@ -1,0 +1,6 @@
+//! The control plane's API for transfer workers, and their records. [`crate::dispatch`] assigns their jobs, and [`crate::worker`] is their program.
+
+pub mod api;
+pub mod apply;
+pub mod controller;
+pub mod endpoints;
