@@ -9,7 +9,7 @@
 //! ```
 
 use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, redundancy, start_keys};
-use bulkhead_cell_admin::{Admin, moves::Moves};
+use bulkhead_cell_admin::{Admin, moves::Moves, summary::Summaries};
 use bulkhead_cell_admission::{
     Admission,
     poison::Poison,
@@ -229,14 +229,22 @@ async fn serve(
     endpoint: &Arc<PublicEndpoint>,
 ) -> Result<Vec<Running>, StartError> {
     let (file, cell) = (&config.file, services.admin.calls.clone());
+    let public = Arc::clone(endpoint);
+    let summaries = Summaries {
+        admin: services.admin.clone(),
+        peers: Client::new(Some(&config.peer_token), wire.client()),
+        endpoint: Box::new(move || Arc::clone(&public).admin_status().boxed()),
+    };
+    let [cell_summary, node_summary] = summaries.routes(config.admin_token.clone(), config.peer_token.clone());
     let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
     let admin = bulkhead_cell_admin::routes(services.admin, Arc::new([config.admin_token.clone()]), metrics);
     let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
         [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(wire));
-    let peer = listen("peer", file.peer, http::serve(&cell.env, file.peer, peer_options, services.peer)).await?;
+    let peer = services.peer.merge(node_summary);
+    let peer = listen("peer", file.peer, http::serve(&cell.env, file.peer, peer_options, peer)).await?;
     // Before the admin listener, so that a node that reports ready also accepts clients.
-    let admin = admin.merge(endpoint.start(config, cell.clone(), services.s3, wire).await);
+    let admin = admin.merge(cell_summary).merge(endpoint.start(config, cell.clone(), services.s3, wire).await);
     let admin = listen("admin", file.admin, http::serve(&cell.env, file.admin, admin_options, admin)).await?;
     let s3 = listen("s3", file.s3, http::serve(&cell.env, file.s3, s3_options, s3)).await?;
     Ok(vec![s3, admin, peer])

@@ -26,6 +26,7 @@ mod quarantine;
 mod reserved;
 mod rewind;
 mod storage;
+pub mod summary;
 mod timers;
 mod usage;
 mod users;

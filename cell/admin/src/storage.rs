@@ -11,16 +11,20 @@ use bulkhead_model::api::cell::{
 };
 
 pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
+    Json(report(&admin, |all| extents(all, admin.identity.lists_all_extents)))
+}
+
+pub(super) fn report(admin: &Admin, list: impl FnOnce(&[ExtentFigures]) -> Vec<ExtentStorage>) -> NodeStorage {
     let disk = admin.chunks.local().figures();
     let Snapshot { census, scrub, repair, freed, removed, queues: _ } = admin.figures.snapshot();
     let repairs = admin.chunks.repairs();
-    Json(NodeStorage {
+    NodeStorage {
         node: admin.identity.node,
         az: admin.identity.az.clone(),
         now: admin.env.clock.wall(),
         machine_clock: Some(admin.env.clock.machine()),
         chunks: disk.chunks as u64,
-        extents: extents(&disk.extents, admin.identity.lists_all_extents),
+        extents: list(&disk.extents),
         trash: trash_of(&disk, &removed),
         missing: admin.figures.known_missing(&admin.chunks),
         corrupt: disk.corrupt as u64,
@@ -32,14 +36,14 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         open_epochs: admin.index.open_epochs() as u64,
         census: census_of(&census),
         scrub: scrub_of(&scrub),
-        disks: node_disks(&admin),
-        shard_disks: (admin.identity.disks_min > 1).then(|| shard_disks(&admin)),
-        redundancy: redundancy(&admin),
-        coding: coding::figures(&admin),
+        disks: node_disks(admin),
+        shard_disks: (admin.identity.disks_min > 1).then(|| shard_disks(admin)),
+        redundancy: redundancy(admin),
+        coding: coding::figures(admin),
         disk: disk_of(disk),
         // Read last, because a lost chunk stops counting as missing before its round of repair publishes the figure.
         without_source: repair.without_source.max(repairs.lost().len() as u64),
-    })
+    }
 }
 
 /// `None` if the node is known to have all its chunks.

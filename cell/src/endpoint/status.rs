@@ -19,11 +19,14 @@ impl PublicEndpoint {
     /// The route for the admin listener.
     pub(super) fn admin_routes(self: &Arc<Self>, token: Token) -> axum::Router {
         let (endpoint, tokens) = (Arc::clone(self), Arc::<[Token]>::from([token]));
-        let show = get(async move || {
-            let relay_problem = endpoint.relay_problem().await;
-            Json(EndpointStatus { relay_problem, ..endpoint.status() })
-        });
+        let show = get(async move || Json(endpoint.admin_status().await));
         axum::Router::new().route(STATUS_PATH, show).route_layer(from_fn_with_state(tokens, auth::require))
+    }
+
+    /// The status, including the connection to the routers.
+    pub async fn admin_status(self: Arc<Self>) -> EndpointStatus {
+        let relay_problem = self.relay_problem().await;
+        EndpointStatus { relay_problem, ..self.status() }
     }
 
     /// Retests briefly before reporting a problem, so that a router that has just returned causes no warning.

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `POST /admin/v1/form` | [`Form`] | `204`; idempotent |
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
+//! | `GET /admin/v1/summary` | – | [`CellSummary`] |
 //! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
@@ -44,7 +45,7 @@
 //! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent. `400` if the AZs of a coded cell would change |
 //! | `POST /admin/v1/scrub` | [`ScrubRequest`] | [`ScrubProgress`] of this node; idempotent |
 //!
-//! Calls other than `status`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine are answered after commit. `members` and `voters` go to the
+//! Calls other than `status`, `summary`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine are answered after commit. `members` and `voters` go to the
 //! leader, which every node names in its status; other nodes answer them with `409`. Any node takes the other calls.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -60,6 +61,7 @@ mod locks;
 mod purge;
 mod queues;
 mod rewind;
+mod summary;
 mod users;
 
 pub use access::{
@@ -78,6 +80,7 @@ pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
     RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
 };
+pub use summary::{CellSummary, NodeSummary, SUMMARY_PATH};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
 
 use super::control_plane::{Figures, Quota};
