@@ -254,7 +254,23 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Processes whose TLS certificates are known, and certificates of one process: the first to expire are kept.
 pub const REPORTS_MAX: usize = 100_000;
 pub const CERTIFICATES_REPORTED_MAX: usize = 100;
-/// How often all processes are asked how they are.
+/// How long a cell's summary may take before its nodes are asked directly.
+pub const SUMMARY_TIMEOUT: Duration = Duration::from_secs(1);
+const _: () = assert!(
+    USAGE_INTERVAL.as_secs() + SUMMARY_TIMEOUT.as_secs() + CELL_CALL_DEADLINE.as_secs() < 10,
+    "a hung node is reported within ten seconds"
+);
+/// Age after which the state of a cell's nodes is unknown. Longer than two observations of a hung cell.
+pub const REPORT_FRESH: Duration = Duration::from_secs(15);
+/// Cells without an observation that one health check asks itself.
+pub const UNOBSERVED_CELLS_ASKED: usize = 16;
+/// The longest delay between the first observations or probes of two successive cells.
+pub const STAGGER_MAX: Duration = Duration::from_millis(50);
+/// Routers through which a cell is probed in one round.
+pub const ROUTERS_PER_PROBE: usize = 2;
+/// How long the headroom controller relies on a verified certificate while nothing about its cell changes.
+pub const CERTIFICATE_VERIFIED_FOR: Duration = Duration::from_secs(60);
+/// How often the metrics of the fleet's problems are updated.
 pub const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
 /// A region with less headroom, in percent of one cell, has a problem, also if its next cell is stamped later or by hand.
 pub const HEADROOM_LOW_PERCENT: u64 = 20;

@@ -212,7 +212,13 @@ fn tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
     Ok(Tokens { admin, machine, worker_file: config.workers.token_file.clone().unwrap_or_else(beside), sessions })
 }
 
-fn dispatcher(config: &Config, directory: &Directory, cells: &Cells, provisioner: &Provisioner, env: &Env) -> Dispatcher {
+fn dispatcher(
+    config: &Config,
+    directory: &Directory,
+    cells: &Cells,
+    provisioner: &Provisioner,
+    env: &Env,
+) -> Dispatcher {
     let default = provisioner.region().to_owned();
     let node = config.workers.region.clone().unwrap_or_else(|| default.clone());
     let site = Site { node, default, is_local: provisioner.local().is_some() && config.workers.region.is_none() };
@@ -292,7 +298,7 @@ fn start_jobs(
     let headroom = Headroom::new(cx);
     jobs.start(ConfirmDirectory::new(Keeper::new(cx, data)));
     jobs.start(Publish(publisher, directory.clone()));
-    jobs.start(ObserveCells(cx.clone()));
+    jobs.start(ObserveCells::new(cx.clone()));
     jobs.start(CheckHealth(cx.clone()));
     jobs.start(MeasureHeadroom(headroom.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
@@ -318,7 +324,7 @@ fn start_jobs(
     cx.control(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {
-        cx.control(Probes::new(cx.clone(), Duration::from_secs(probe_seconds)));
+        cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));
     }
     if let Some(hosts) = provisioner.hosts() {
         cx.control(KeepHosts { cx: cx.clone(), hosts: Arc::clone(hosts) });

@@ -8,6 +8,7 @@ pub mod disks;
 mod endpoint_status;
 mod moves;
 mod recovery;
+pub mod summary;
 pub mod tickets;
 
 use crate::{

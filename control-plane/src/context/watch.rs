@@ -5,11 +5,11 @@ use super::{
     outage::{self, NodeReport},
 };
 use crate::{
-    cell_client::{CellError, Cells},
-    directory::{Directory, read, record::Cell, rules::cell},
+    cell_client::{CellError, Cells, summary::CellReport},
+    directory::{record::Cell, rules::cell},
     limits::{
-        CELL_START_WAIT, OUTAGE_LASTING, POLL_PAUSE, RATE_LEAST, RATE_WINDOW, RECHECK_TIMEOUT, SETTING_SEEN,
-        USAGE_FRESH,
+        CELL_START_WAIT, OUTAGE_LASTING, POLL_PAUSE, RATE_LEAST, RATE_WINDOW, RECHECK_TIMEOUT, REPORT_FRESH,
+        SETTING_SEEN, USAGE_FRESH,
     },
 };
 use bulkhead_model::{
@@ -19,7 +19,6 @@ use bulkhead_model::{
         control_plane::Figures,
     },
 };
-use bulkhead_replica::StoreError;
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -99,25 +98,41 @@ pub struct Watch {
     outages: Arc<Mutex<HashMap<CellId, Outage>>>,
     /// When each cell was last asked and found serving.
     served: Arc<Mutex<HashMap<CellId, Instant>>>,
+    reports: Arc<Mutex<HashMap<CellId, Arc<CellReport>>>>,
 }
 
 impl Watch {
     pub fn new(clock: Clock) -> Self {
         let since = clock.now();
-        Self { clock, since, seen: Arc::default(), outages: Arc::default(), served: Arc::default() }
+        Self {
+            clock,
+            since,
+            seen: Arc::default(),
+            outages: Arc::default(),
+            served: Arc::default(),
+            reports: Arc::default(),
+        }
     }
 
-    /// Observes every cell once.
-    pub async fn observe(&self, directory: &Directory, cells: &Cells) -> Result<(), StoreError> {
-        let mut watched = read::cells(&directory.local_view())?;
-        // Usage during certification says nothing about usage afterwards.
-        watched.retain(|(_, cell)| cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state));
-        let is_there = |known: &CellId| watched.iter().any(|(id, _)| id == known);
-        self.seen.lock().retain(|known, _| is_there(known));
-        self.outages.lock().retain(|known, _| is_there(known));
-        self.served.lock().retain(|known, _| is_there(known));
-        join_all(watched.iter().map(|(id, cell)| self.look(cells, id, cell))).await;
-        Ok(())
+    /// Forgets the cells that are no longer observed.
+    pub fn retain(&self, is_observed: impl Fn(&CellId) -> bool) {
+        self.seen.lock().retain(|known, _| is_observed(known));
+        self.outages.lock().retain(|known, _| is_observed(known));
+        self.served.lock().retain(|known, _| is_observed(known));
+        self.reports.lock().retain(|known, _| is_observed(known));
+    }
+
+    /// The state of a cell's nodes, or `None` if the cell has not been observed recently.
+    pub fn report(&self, cell: &CellId) -> Option<Arc<CellReport>> {
+        self.reports.lock().get(cell).filter(|report| self.clock.now() < report.asked + REPORT_FRESH).cloned()
+    }
+
+    /// Stores a report unless a later one is known.
+    pub fn keep_report(&self, cell: &CellId, report: CellReport) {
+        let mut reports = self.reports.lock();
+        if reports.get(cell).is_none_or(|known| known.asked <= report.asked) {
+            reports.insert(cell.clone(), Arc::new(report));
+        }
     }
 
     /// The latest observation of a cell, unless it is too old.
@@ -232,21 +247,38 @@ impl Watch {
         outages.insert(id.clone(), Outage { since, why, silent, lasting: false });
     }
 
-    /// Asks all nodes of a cell, and stores the observation.
+    /// Asks all nodes of a cell directly, and stores the observation.
     pub async fn look(&self, cells: &Cells, id: &CellId, cell: &Cell) {
         let asked_at = self.clock.now();
         // All nodes at once, so that nodes that hang time out together.
         let asked = join_all(cell.nodes.iter().map(|node| cells.status(id, node.admin)));
         let (asked, load) = tokio::join!(asked, cells.load(id, &cell.nodes));
+        let asked: Vec<_> = cell.nodes.iter().map(|node| node.node).zip(&asked).collect();
+        let loads = load.iter().flat_map(|load| &load.nodes);
+        let counted = loads.filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
+        self.note(id, &asked, counted, asked_at);
+    }
+
+    /// Updates the usage and the outage of a cell from a report.
+    pub fn note_report(&self, id: &CellId, report: &CellReport) {
+        let asked: Vec<_> = report.nodes.iter().map(|one| (one.node, &one.status)).collect();
+        let counted = report.nodes.iter().filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
+        self.note(id, &asked, counted, report.asked);
+    }
+
+    fn note(
+        &self,
+        id: &CellId,
+        asked: &[(NodeId, &Result<NodeStatus, CellError>)],
+        counted: HashMap<NodeId, Counted>,
+        asked_at: Instant,
+    ) {
         // Without a token no node was asked.
-        if !asked.iter().any(|one| matches!(one, Err(CellError::Token(_) | CellError::Directory(_)))) {
-            let said = cell.nodes.iter().zip(&asked).map(|(node, one)| (node.node, said(one)));
+        if !asked.iter().any(|(_, one)| matches!(one, Err(CellError::Token(_) | CellError::Directory(_)))) {
+            let said = asked.iter().map(|(node, one)| (*node, said(one)));
             self.note_outage(id, &said.collect::<Vec<_>>(), asked_at);
         }
-        let statuses: Vec<NodeStatus> = asked.into_iter().filter_map(Result::ok).collect();
-        let Ok(load) = load else { return };
-        let counted: HashMap<NodeId, Counted> =
-            load.nodes.iter().filter_map(|node| Some((node.node, node.load.as_ref()?.into()))).collect();
+        let statuses: Vec<&NodeStatus> = asked.iter().filter_map(|(_, one)| one.as_ref().ok()).collect();
         if statuses.is_empty() {
             return;
         }
@@ -266,7 +298,7 @@ impl Watch {
         let builds: Vec<NodesSeen> =
             statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
         let ready = statuses.iter().filter(|status| status.ready).count() as u64;
-        let (build, whole) = (one_build(&builds), statuses.len() == cell.nodes.len());
+        let (build, whole) = (one_build(&builds), statuses.len() == asked.len());
         let again = before.is_some();
         let reserved_unused = usage.reserved_unused;
         let seen = Observed {

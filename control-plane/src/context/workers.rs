@@ -95,7 +95,7 @@ impl Failures {
 }
 
 /// At most one future for each piece of work `W`.
-struct Workers<W> {
+pub struct Workers<W> {
     begun: BTreeSet<W>,
     running: FuturesUnordered<BoxFuture<'static, (W, Result<(), String>)>>,
     last_failure: Option<(Instant, String)>,
@@ -109,7 +109,7 @@ impl<W> Default for Workers<W> {
 
 impl<W: Ord + Clone + Debug + Send + 'static> Workers<W> {
     /// Starts a piece of work unless it is running. Work that fails counts as running for one more interval, which paces its retries.
-    fn start<E: Display, F>(&mut self, work: W, run: impl FnOnce(W) -> F)
+    pub fn start<E: Display, F>(&mut self, work: W, run: impl FnOnce(W) -> F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
     {
@@ -131,7 +131,7 @@ impl<W: Ord + Clone + Debug + Send + 'static> Workers<W> {
     ///
     /// # Errors
     /// The last failure of a worker, while it is recent.
-    async fn run(&mut self, clock: &Clock, wake: &Notify, interval: Duration) -> Result<(), String> {
+    pub async fn run(&mut self, clock: &Clock, wake: &Notify, interval: Duration) -> Result<(), String> {
         tokio::select! {
             Some((work, ended)) = self.running.next() => {
                 self.begun.remove(&work);

@@ -26,11 +26,14 @@ pub fn copies(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, Copy
 pub type CopyId = (AccountId, CellId);
 
 pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreError> {
-    within(view, keys::COPIES, |rest| {
-        let mut ids = rest.splitn(2, |byte| *byte == b'/');
-        let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
-        Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
-    })
+    within(view, keys::COPIES, copy_id)
+}
+
+/// Parses the key of a copy without its prefix.
+pub fn copy_id(rest: &[u8]) -> Result<CopyId, StoreError> {
+    let mut ids = rest.splitn(2, |byte| *byte == b'/');
+    let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
+    Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
 }
 
 /// The last failover of an account from each cell.

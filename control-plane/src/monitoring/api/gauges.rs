@@ -21,14 +21,15 @@ pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
 
 fn sample(cx: &Context) -> Result<(), StoreError> {
     let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
-    for (id, record) in read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+    let mut cells = read::cells(&view)?;
+    cells.retain(|(_, record)| cell::is_routed(&record.state));
+    for (probed, (id, record)) in slo::of_cells(&view, &cells, now)?.into_iter().zip(cells) {
         let (name, is_down) = (("cell", id.to_string()), cx.watch.outage(&id).is_some());
         let ready = cx.watch.of(&id).filter(|_| !is_down).map_or(0, |seen| seen.ready);
         let labels = [name.clone()];
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);
         gauge!("bulkhead_cell_nodes_ready", &labels).set(ready as f64);
         gauge!("bulkhead_cell_down", &labels).set(u8::from(is_down));
-        let probed = slo::of_cell(&view, &id, &record, now)?;
         for (outcome, budget) in [("failed", probed.availability), ("slow", probed.latency)] {
             let labels = [name.clone(), ("outcome", outcome.to_owned())];
             gauge!("bulkhead_slo_allowed_ratio", &labels).set(budget.allowed);

@@ -25,7 +25,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REPORT_CERTIFICATES, certificates::report)
 }
 
-/// The last answers of all processes, or new ones if these are old.
 pub async fn show(State(cx): State<Context>) -> Reply<Health> {
-    Ok(Json(plan::current(&cx).await?))
+    Ok(Json(plan::look(&cx).await?))
 }

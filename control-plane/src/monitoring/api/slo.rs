@@ -15,11 +15,11 @@ use bulkhead_model::{
     },
 };
 use bulkhead_replica::{Reader, StoreError};
+use std::collections::{BTreeMap, btree_map::Entry};
 
 pub async fn of_fleet(State(cx): State<Context>) -> Reply<SloReport> {
     let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
-    let routed = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
-    let cells = routed.map(|(id, record)| of_cell(&view, &id, &record, now)).collect::<Result<_, _>>()?;
+    let cells = of_cells(&view, &read::cells(&view)?, now)?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
@@ -35,6 +35,19 @@ pub async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Rep
     let availability = Budget::new(allowed, traffic.requests(), traffic.faults);
     let account = AccountSlo { account_id: id, display_name: record.display_name, availability };
     Ok(Json(SloReport { from, to: now, cells: vec![probed], account: Some(account) }))
+}
+
+/// The budgets of the cells that routers know. Each blueprint is parsed once.
+pub fn of_cells(view: &dyn Reader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
+    let (mut parsed, mut reports) = (BTreeMap::new(), Vec::new());
+    for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+        let slo = match parsed.entry(&record.blueprint_hash) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(objectives(view, record)?),
+        };
+        reports.push(crate::monitoring::read::probed(view, id)?.report(id.clone(), slo, now));
+    }
+    Ok(reports)
 }
 
 pub fn of_cell(view: &dyn Reader, id: &CellId, cell: &Cell, now: Timestamp) -> Result<CellSlo, StoreError> {

@@ -5,16 +5,18 @@ pub mod probes;
 mod rotation;
 
 use super::{
-    plan::{lasting, look},
+    plan::{cells, lasting, look},
     rules,
 };
 use crate::{
-    context::Context,
+    context::{Context, workers::Workers},
     directory::DirectoryError,
-    limits::{HEALTH_INTERVAL, USAGE_INTERVAL},
+    limits::{HEALTH_INTERVAL, RECONCILE_INTERVAL, STAGGER_MAX, USAGE_INTERVAL},
 };
-use bulkhead_model::api::health::{Health, Kind, Severity};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{
+    CellId,
+    api::health::{Health, Kind, Severity},
+};
 use bulkhead_service::jobs::Job;
 use std::time::Duration;
 
@@ -42,16 +44,51 @@ impl Job for CheckHealth {
     }
 }
 
-/// Observes the usage of every cell. Runs on every node, because each of them places accounts.
-pub struct ObserveCells(pub Context);
+/// Observes each cell independently of the others. Runs on every node, because each of them places accounts.
+pub struct ObserveCells {
+    cx: Context,
+    observers: Workers<CellId>,
+}
+
+impl ObserveCells {
+    pub fn new(cx: Context) -> Self {
+        Self { cx, observers: Workers::default() }
+    }
+}
 
 impl Job for ObserveCells {
     const NAME: &'static str = "usage of cells";
-    type Error = StoreError;
+    /// A pause would stop all observers.
+    const RETRY_MAX: Duration = Duration::ZERO;
+    type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.0.watch.observe(&self.0.directory, &self.0.cells).await.map(|()| USAGE_INTERVAL)
+        let Self { cx, observers } = self;
+        let started = cx.directory.local_cells().map(|all| {
+            cx.watch.retain(|id| all.get(id).is_some_and(cells::is_observed));
+            for (position, (id, _)) in all.iter().enumerate().filter(|(_, (_, record))| cells::is_observed(record)) {
+                let delay = stagger(position, all.len(), USAGE_INTERVAL);
+                observers.start(id.clone(), |id| keep_observing(cx.clone(), id, delay));
+            }
+        });
+        observers.run(&cx.env.clock, &cx.wake, RECONCILE_INTERVAL).await?;
+        started.map(|()| Duration::ZERO).map_err(|error| error.to_string())
     }
+}
+
+async fn keep_observing(cx: Context, id: CellId, delay: Duration) -> Result<(), DirectoryError> {
+    cx.env.clock.pause(delay).await;
+    for turn in 0.. {
+        let Some(record) = cx.directory.local_cell(&id)?.filter(cells::is_observed) else { break };
+        cells::observe(&cx, &id, &record, turn).await;
+        cx.env.clock.pause(USAGE_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// The delay before a cell's first round, which spreads a large fleet over the interval.
+fn stagger(position: usize, cells: usize, interval: Duration) -> Duration {
+    interval.div_f64(cells.max(1) as f64).min(STAGGER_MAX).mul_f64(position as f64)
 }
 
 /// The number of problems as metrics.

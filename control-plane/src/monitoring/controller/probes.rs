@@ -1,20 +1,24 @@
-//! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell, through each router and
+//! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell, through two routers and
 //! through one node's endpoint, and records the results in the directory.
 
-use super::rotation::Rotation;
+use super::{
+    rotation::{Rotation, RouterRotation},
+    stagger,
+};
 use crate::{
     cell_client::CellError,
-    context::{Context, controller::Controller},
+    context::{Context, workers::Pool},
     directory::{
         DirectoryError,
         command::{
             Command,
             probes::{Counts, ProbeNote},
         },
-        format, read,
+        format,
+        record::Cell,
         rules::cell,
     },
-    limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY, RECONCILE_INTERVAL},
+    limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY, RECONCILE_INTERVAL, ROUTERS_PER_PROBE},
     monitoring::read::objectives,
     rollouts::known_answers::{TestObject, element},
     s3::Signer,
@@ -25,66 +29,59 @@ use bulkhead_model::{
     certification::Slo,
     comparison, probe,
 };
-use bulkhead_service::{client::Client, jobs::Job};
+use bulkhead_service::client::Client;
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use http::{Response, StatusCode};
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
 
-/// The controller of probes.
+/// The controller of probes. Each cell has a worker, so that no cell waits for another.
 pub struct Probes {
-    cx: Context,
     every: Duration,
     client: Client,
-    probers: BTreeMap<CellId, Prober>,
 }
 
 impl Probes {
-    pub fn new(cx: Context, every: Duration) -> Self {
-        Self { cx, every, client: Client::new(None, None), probers: BTreeMap::new() }
+    pub fn new(every: Duration) -> Self {
+        Self { every, client: Client::new(None, None) }
     }
 }
 
-impl Job for Probes {
+impl Pool for Probes {
     const NAME: &'static str = "probes";
+    const RUNS_ON_HOLD: bool = true;
+    type Work = CellId;
     type Error = DirectoryError;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { cx, every, client, probers } = self;
+    fn due(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
+        if cx.expiries.routers().is_empty() || cx.directory.replica().version() < format::V8 {
+            return Ok(Vec::new());
+        }
+        let cells = cx.directory.local_cells()?;
+        let new = cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
+        Ok(new.map(|(id, _)| id.clone()).collect())
+    }
+
+    fn worker(&self, cx: Context, cell: CellId) -> BoxFuture<'static, Result<(), DirectoryError>> {
+        Box::pin(keep_probing(cx, self.client.clone(), cell, self.every))
+    }
+}
+
+async fn keep_probing(cx: Context, client: Client, id: CellId, every: Duration) -> Result<(), DirectoryError> {
+    let (position, cells) = cx.directory.local_cells().map(|all| (all.range(..id.clone()).count(), all.len()))?;
+    cx.env.clock.pause(stagger(position, cells, every)).await;
+    let Some(first) = cx.directory.local_cell(&id)? else { return Ok(()) };
+    let mut prober = Prober::new(cx.clone(), client, id.clone(), &first)?;
+    prober.routers.next = position * ROUTERS_PER_PROBE;
+    // A new cell with the same name has another secret.
+    while cx.directory.local_cell(&id)?.is_some_and(|now| cell::is_routed(&now.state) && now.created == first.created) {
         let (routers, began) = (cx.expiries.routers(), cx.env.clock.now());
-        if routers.is_empty() || cx.directory.replica().version() < format::V8 {
-            return Ok(RECONCILE_INTERVAL);
+        if routers.is_empty() {
+            break;
         }
-        follow_cells(cx, client, probers)?;
-        join_all(probers.values_mut().map(|prober| prober.round(&routers))).await;
-        Ok(every.saturating_sub(cx.env.clock.now() - began).max(RECONCILE_INTERVAL))
-    }
-}
-
-impl Controller for Probes {
-    const RUNS_ON_HOLD: bool = true;
-    const IS_WOKEN: bool = false;
-
-    /// Another leader may have made a cell again under its name, with another secret.
-    fn begin_term(&mut self) {
-        self.probers.clear();
-    }
-}
-
-/// Keeps one prober for each cell that routers know.
-fn follow_cells(cx: &Context, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
-    let view = cx.directory.local_view();
-    let routed: Vec<_> = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)).collect();
-    probers.retain(|known, _| routed.iter().any(|(id, _)| id == known));
-    for (cell, record) in routed {
-        if !probers.contains_key(&cell) {
-            let (cx, client, objectives) = (cx.clone(), client.clone(), objectives(&view, &record)?);
-            let (unnoted, rotation) = (ProbeNote::default(), Rotation::default());
-            let id = cell.clone();
-            probers
-                .insert(id, Prober { cx, client, cell, objectives, signer: None, rotation, unnoted, noted_well: None });
-        }
+        prober.round(&routers).await;
+        cx.env.clock.pause(every.saturating_sub(cx.env.clock.now() - began).max(RECONCILE_INTERVAL)).await;
     }
     Ok(())
 }
@@ -97,6 +94,7 @@ struct Prober {
     objectives: Slo,
     signer: Option<Signer>,
     rotation: Rotation,
+    routers: RouterRotation,
     /// The results that the directory does not have yet.
     unnoted: ProbeNote,
     /// When the last note was made, if nothing was wrong in it.
@@ -114,14 +112,26 @@ enum Outcome {
 /// The requests of a probe, by their names in metrics.
 const STEPS: [&str; 4] = ["put", "get", "list", "delete"];
 
+fn has_failed(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(_)))
+}
+
 impl Prober {
+    fn new(cx: Context, client: Client, cell: CellId, record: &Cell) -> Result<Self, DirectoryError> {
+        let objectives = objectives(&cx.directory.local_view(), record)?;
+        let (rotation, routers, unnoted) = Default::default();
+        Ok(Self { cx, client, cell, objectives, signer: None, rotation, routers, unnoted, noted_well: None })
+    }
+
     async fn round(&mut self, routers: &[SocketAddr]) {
+        let routers = self.routers.choose(routers);
         let outcomes = match self.signer().await {
             Ok(signer) => {
                 let mut rotation = std::mem::take(&mut self.rotation);
                 let routed = join_all(routers.iter().map(|router| self.probe(&signer, *router)));
                 let (routed, direct) = join(routed, self.probe_endpoint(&signer, &mut rotation)).await;
                 self.rotation = rotation;
+                self.routers.failing = routed.iter().position(|outcomes| has_failed(outcomes)).map(|at| routers[at]);
                 routed.into_iter().flatten().chain(direct).collect()
             }
             // The cell runs an older build.
@@ -138,7 +148,7 @@ impl Prober {
             // Clients are not directed to a node that is down, and the health check reports it.
             Ok(None) | Err(_) => Vec::new(),
         };
-        if !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(_))) {
+        if !has_failed(&outcomes) {
             rotation.advance();
         }
         outcomes
@@ -200,7 +210,7 @@ impl Prober {
             Some(Outcome::Good) | None => None,
         };
         if let Some(symptom) = symptom {
-            let cause = self.cx.health.latest().and_then(|health| cause(&health, &self.cell, failed > 0));
+            let cause = self.cx.health.latest.lock().as_ref().and_then(|health| cause(health, &self.cell, failed > 0));
             (self.unnoted.symptom, self.unnoted.cause) = (Some(symptom), cause.map(short));
         }
         let (now, is_well) = (self.cx.env.clock.now(), self.unnoted.symptom.is_none());
@@ -258,9 +268,8 @@ mod tests {
 
     async fn prober(world: &World, cell: &str) -> Prober {
         assert!(world.cx.directory.reads(format::V8).await);
-        let mut probers = BTreeMap::new();
-        follow_cells(&world.cx, &Client::new(None, None), &mut probers).expect("readable");
-        probers.remove(&cell.parse().expect("a label")).expect("a prober")
+        let (client, id) = (Client::new(None, None), cell.parse().expect("a label"));
+        Prober::new(world.cx.clone(), client, id, &world.record(cell)).expect("readable")
     }
 
     #[tokio::test]

@@ -1,6 +1,8 @@
-//! Chooses the node through whose endpoint a cell is probed. Probing one node in each round keeps idle cells cheap.
+//! Chooses the routers and the endpoint through which a cell is probed, so that the cost of a round is the same in any fleet.
 
-use crate::{cell_client::CellError, context::Context, rollouts::known_answers::responds, s3::Signer};
+use crate::{
+    cell_client::CellError, context::Context, limits::ROUTERS_PER_PROBE, rollouts::known_answers::responds, s3::Signer,
+};
 use bulkhead_model::{CellId, NodeId, probe};
 use bulkhead_service::client::Client;
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -35,5 +37,51 @@ impl Rotation {
 
     pub fn advance(&mut self) {
         self.turn = self.turn.wrapping_add(1);
+    }
+}
+
+/// Chooses two routers for each round. One failing router is kept until it recovers, so that its failures form one breach.
+#[derive(Debug, Default)]
+pub struct RouterRotation {
+    pub next: usize,
+    pub failing: Option<SocketAddr>,
+}
+
+impl RouterRotation {
+    pub fn choose(&mut self, routers: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut chosen = Vec::from_iter(self.failing.filter(|router| routers.contains(router)));
+        for router in routers.iter().cycle().skip(self.next % routers.len().max(1)).take(routers.len()) {
+            if chosen.len() == ROUTERS_PER_PROBE {
+                break;
+            }
+            self.next = self.next.wrapping_add(1);
+            if !chosen.contains(router) {
+                chosen.push(*router);
+            }
+        }
+        chosen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_use_two_routers_in_rotation_and_keep_one_that_fails() {
+        let all = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut rotation = RouterRotation::default();
+        for (routers, failing, expected) in [
+            (5, None, &[0, 1][..]),
+            (5, None, &[2, 3]),
+            (5, None, &[4, 0]),
+            (5, Some(all[2]), &[2, 1]),
+            (5, Some(all[2]), &[2, 3]),
+            (1, Some(all[2]), &[0]),
+            (0, None, &[]),
+        ] {
+            rotation.failing = failing;
+            assert_eq!(rotation.choose(&all[..routers]).iter().map(SocketAddr::port).collect::<Vec<_>>(), expected);
+        }
     }
 }

@@ -19,15 +19,18 @@ pub struct Spare {
     pub is_standby: bool,
 }
 
+/// The cell, if the problem is that it serves no requests.
+pub fn down_cell(one: &Found) -> Option<CellId> {
+    let is_down = one.severity == Severity::Outage && matches!(one.kind, Kind::CellDown | Kind::ProbesFail);
+    one.subject.strip_prefix("cell ").filter(|_| is_down)?.parse().ok()
+}
+
 /// Adds the command for a failover to the outage of each cell whose accounts have a spare in a working cell.
 pub fn suggest_failover(found: &mut [Found], spares: &[Spare]) {
-    let is_down =
-        |one: &Found| one.severity == Severity::Outage && matches!(one.kind, Kind::CellDown | Kind::ProbesFail);
-    let down: BTreeSet<String> = found.iter().filter(|one| is_down(one)).map(|one| one.subject.clone()).collect();
-    let subject = |cell: &CellId| format!("cell {cell}");
-    for outage in found.iter_mut().filter(|one| is_down(one)) {
-        let is_usable =
-            |spare: &&Spare| subject(&spare.home) == outage.subject && !down.contains(&subject(&spare.cell));
+    let down: BTreeSet<_> = found.iter().filter_map(down_cell).collect();
+    for outage in found {
+        let Some(lost) = down_cell(outage) else { continue };
+        let is_usable = |spare: &&Spare| spare.home == lost && !down.contains(&spare.cell);
         let usable: Vec<_> = spares.iter().filter(is_usable).collect();
         let Some(Spare { account, home, cell, is_standby }) = usable.iter().max_by_key(|spare| spare.is_standby) else {
             continue;

@@ -17,7 +17,7 @@ pub mod slo;
 pub use cell_endpoints::of_endpoint;
 pub use cells::{mark_voters, of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;
-pub use failover::{Spare, suggest_failover};
+pub use failover::{Spare, down_cell, suggest_failover};
 pub use nodes::{NodeAnswers, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};

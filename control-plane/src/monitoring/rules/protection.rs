@@ -9,7 +9,7 @@ use crate::{
         },
         rules::cell::time,
     },
-    limits::standbys::IN_SYNC_OLD,
+    limits::{OPERATION_STUCK, standbys::IN_SYNC_OLD},
     transfers::backups::{archive::days, record::BackupRecord},
 };
 use bulkhead_model::{
@@ -88,6 +88,23 @@ pub fn of_backup(
     ))
 }
 
+/// The time after which [`of_backup`] reports this record, if ever.
+pub fn backup_deadline(plan: &BackupPlan, record: &BackupRecord) -> Option<Timestamp> {
+    let every = Duration::from_hours(plan.target.as_ref().filter(|_| !record.is_stopped)?.every_hours.into());
+    let always = of_backup(plan, record, Timestamp(0)).map(|_| Timestamp(0));
+    let old = record.backup.last.as_ref().map(|last| last.at.plus(2 * every));
+    [always, old, Some(record.backup.due.plus(every))].into_iter().flatten().min()
+}
+
+/// The time after which [`of_standby`] or [`super::of_copy`] reports this record, if ever.
+pub fn copy_deadline(account: AccountId, cell: &CellId, copy: &CopyRecord, is_drained: bool) -> Option<Timestamp> {
+    match copy.standby {
+        Some(_) if of_standby(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
+        Some(standby) => copy.phase().and(standby.in_sync).map(|in_sync| in_sync.at.plus(IN_SYNC_OLD)),
+        None => copy.trouble.as_ref().map(|_| copy.until.plus(OPERATION_STUCK)),
+    }
+}
+
 /// How many accounts have a backup in the current target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coverage {
@@ -101,14 +118,8 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    pub fn new<'r>(plan: &BackupPlan, records: impl Iterator<Item = &'r BackupRecord>, accounts: u64) -> Self {
-        let mut coverage = Self { has_target: plan.target.is_some(), accounts, selected: 0, backed_up: 0 };
-        for record in records.filter(|record| !record.is_stopped) {
-            coverage.selected += 1;
-            coverage.backed_up +=
-                u64::from(!record.is_unusable && record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
-        }
-        coverage
+    pub fn new(plan: &BackupPlan, accounts: u64, selected: usize, backed_up: usize) -> Self {
+        Self { has_target: plan.target.is_some(), accounts, selected: selected as u64, backed_up: backed_up as u64 }
     }
 
     /// A target that no account uses, or accounts that still wait for their first backup. To select only some accounts is the operator's choice.

@@ -1,0 +1,134 @@
+//! Collects the state of a cell's nodes, with one call while the cell is healthy.
+//!
+//! Invariant: a node counts as silent only after a direct call to it has failed, and until a direct call succeeds.
+
+use super::{CellError, Cells};
+use crate::limits::SUMMARY_TIMEOUT;
+use bulkhead_model::{
+    CellId, NodeId, Timestamp,
+    api::{
+        cell::{CellSummary, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, SUMMARY_PATH},
+        control_plane::{CellNode, DamagedObject},
+        endpoint::EndpointStatus,
+    },
+};
+use futures::{
+    FutureExt as _,
+    future::{join, join_all, join5},
+};
+use http::Method;
+use tokio::time::Instant;
+
+/// One observation of all nodes of a cell.
+#[derive(Debug)]
+pub struct CellReport {
+    pub asked: Instant,
+    /// The same moment as wall time, for comparing clocks.
+    pub asked_at: Timestamp,
+    /// In the order of the cell's record.
+    pub nodes: Vec<NodeAnswer>,
+    /// The objects with lost chunks, and those that need a disk or node to return. The observer adds them.
+    pub damaged: Vec<DamagedObject>,
+    pub unavailable: Vec<DamagedObject>,
+}
+
+/// The state of one node. Parts that the node did not report are `None`.
+#[derive(Debug)]
+pub struct NodeAnswer {
+    pub node: NodeId,
+    pub status: Result<NodeStatus, CellError>,
+    pub load: Option<NodeLoad>,
+    pub storage: Option<NodeStorage>,
+    pub jobs: Option<NodeJobs>,
+    pub endpoint: Result<Option<EndpointStatus>, CellError>,
+    pub replication_revision: Option<u64>,
+}
+
+impl CellReport {
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|one| one.node == node && one.status.is_err())
+    }
+
+    /// Whether a node that answered knows of chunks that no node can supply.
+    pub fn has_lost_chunks(&self) -> bool {
+        self.nodes.iter().flat_map(|one| &one.storage).any(|storage| storage.without_source > 0)
+    }
+
+    /// The revision according to the node that has applied the most, or `None` if no node reported one.
+    pub fn replication_revision(&self) -> Option<u64> {
+        let known =
+            self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, one.replication_revision?)));
+        known.max().map(|(_, revision)| revision)
+    }
+}
+
+impl From<NodeSummary> for NodeAnswer {
+    fn from(NodeSummary { status, load, storage, jobs, endpoint, replication_revision }: NodeSummary) -> Self {
+        let (load, storage, jobs, endpoint) = (Some(load), Some(storage), Some(jobs), Ok(Some(endpoint)));
+        Self { node: status.node, status: Ok(status), load, storage, jobs, endpoint, replication_revision }
+    }
+}
+
+impl Cells {
+    /// Asks one node for the cell's summary, and then the nodes that are missing from it. `turn` selects the first node, so that
+    /// successive calls find a node that only its peers can reach.
+    pub async fn report(
+        &self,
+        cell: &CellId,
+        nodes: &[CellNode],
+        turn: usize,
+        last: Option<&CellReport>,
+    ) -> CellReport {
+        let (asked, asked_at) = (self.env.clock.now(), self.env.clock.wall());
+        let (silent, others): (Vec<_>, Vec<_>) =
+            nodes.iter().partition(|node| last.is_some_and(|last| last.is_silent(node.node)));
+        let retried = join_all(silent.into_iter().map(|node| self.retry_node(cell, node)));
+        let (mut answers, retried) = join(self.summarise(cell, others, turn), retried).await;
+        answers.extend(retried);
+        answers.sort_by_key(|one| nodes.iter().position(|node| node.node == one.node));
+        CellReport { asked, asked_at, nodes: answers, damaged: Vec::new(), unavailable: Vec::new() }
+    }
+
+    async fn summarise(&self, cell: &CellId, nodes: Vec<&CellNode>, turn: usize) -> Vec<NodeAnswer> {
+        let Some(first) = nodes.get(turn % nodes.len().max(1)) else { return Vec::new() };
+        let call = self.on_node(cell, first.admin, Method::GET, SUMMARY_PATH, None::<&()>);
+        let mut known = match tokio::time::timeout(SUMMARY_TIMEOUT, call).await {
+            Ok(Ok(CellSummary { nodes })) => nodes,
+            // The node is down or runs an older build. The direct calls show which.
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
+        let (mut answers, mut direct) = (Vec::new(), Vec::new());
+        for node in nodes {
+            match known.iter().position(|one| one.status.node == node.node && one.status.cell == *cell) {
+                Some(at) => answers.push(known.swap_remove(at).into()),
+                None => direct.push(self.ask_node(cell, node).boxed()),
+            }
+        }
+        answers.extend(join_all(direct).await);
+        answers
+    }
+
+    /// A node that stays down costs one call.
+    async fn retry_node(&self, cell: &CellId, node: &CellNode) -> NodeAnswer {
+        let status = self.status(cell, node.admin).await;
+        if status.is_ok() {
+            return self.ask_node(cell, node).boxed().await;
+        }
+        let (node, endpoint) = (node.node, Ok(None));
+        NodeAnswer { node, status, load: None, storage: None, jobs: None, endpoint, replication_revision: None }
+    }
+
+    async fn ask_node(&self, cell: &CellId, node: &CellNode) -> NodeAnswer {
+        let (status, load, storage, jobs, endpoint) = join5(
+            self.status(cell, node.admin),
+            self.on_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
+            self.on_node(cell, node.admin, Method::GET, "/admin/v1/storage", None::<&()>),
+            self.on_node(cell, node.admin, Method::GET, "/admin/v1/jobs", None::<&()>),
+            self.endpoint(cell, node.admin),
+        )
+        .await;
+        let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
+        let (load, jobs) = (load.ok(), jobs.ok());
+        NodeAnswer { node: node.node, status, load, storage, jobs, endpoint, replication_revision: None }
+    }
+}
