@@ -14,18 +14,29 @@ use super::{
 use crate::{
     certification::Certifier,
     context::{Context, config::HeadroomConfig, controller::Controller, watch::Watch},
-    directory::{Directory, DirectoryError, command::Command, format, read, record::Cell, rules::cell},
-    limits::{USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
+    directory::{
+        Directory, DirectoryError,
+        command::Command,
+        format, read,
+        record::{Cell, Vouched, rollout::Proofs},
+        rules::cell,
+    },
+    limits::{CERTIFICATE_VERIFIED_FOR, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
 use bulkhead_model::{
-    CellId,
+    CellId, Timestamp,
     api::control_plane::{CellState, ClosedBy},
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::{env::Clock, jobs::Job};
-use std::{collections::BTreeSet, time::Duration};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// The controller of headroom.
 #[derive(Clone)]
@@ -36,6 +47,16 @@ pub struct Headroom {
     pub watch: Watch,
     pub config: HeadroomConfig,
     pub clock: Clock,
+    verified: Arc<Mutex<Verified>>,
+}
+
+/// The cells whose certificates were found valid, each with its record and build at that time. Verifying every signature in
+/// every pass would keep the leader of a large fleet busy.
+#[derive(Default)]
+struct Verified {
+    until: Timestamp,
+    proofs: Proofs,
+    cells: BTreeMap<CellId, (Cell, Option<String>)>,
 }
 
 impl Job for Headroom {
@@ -66,7 +87,7 @@ impl Job for MeasureHeadroom {
 impl Headroom {
     pub fn new(cx: &Context) -> Self {
         let Context { directory, provisioner, certifier, watch, headroom, env, .. } = cx.clone();
-        Self { directory, provisioner, certifier, watch, config: headroom, clock: env.clock }
+        Self { directory, provisioner, certifier, watch, config: headroom, clock: env.clock, verified: Arc::default() }
     }
 
     /// Sets the gauges, on every node of the control plane: they would end with a leader's term otherwise. `known` has the regions and blueprints of the last
@@ -98,7 +119,9 @@ impl Headroom {
     pub async fn pass(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.view().await?)?;
         self.keep_proofs(&cells).await?;
+        self.expire_verified()?;
         for (id, cell) in &cells {
+            tokio::task::coop::consume_budget().await;
             let step = self.follow(id, cell)?;
             let next = step.as_ref().map_or(&cell.state, |(to, _)| to);
             // Before the change of state: a cell does not open on an expired certificate.
@@ -124,9 +147,11 @@ impl Headroom {
     /// Records what certificates prove about their builds, however they came into the directory.
     async fn keep_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
         let has_proofs = self.directory.replica().version() >= format::V10;
+        let mut proofs = read::proofs(&self.directory.local_view())?;
         for proof in cells.iter().filter(|_| has_proofs).filter_map(|(id, cell)| cell.proof(id)) {
-            if read::proofs(&self.directory.local_view())?.lack(&proof) {
+            if proofs.lack(&proof) {
                 self.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
+                proofs = read::proofs(&self.directory.local_view())?;
             }
         }
         Ok(())
@@ -134,7 +159,6 @@ impl Headroom {
 
     /// The new state of a cell and the reason; `None` when it stays. An invalid certificate takes precedence over a soft limit.
     fn follow(&self, id: &CellId, cell: &Cell) -> Result<Option<(CellState, String)>, DirectoryError> {
-        let view = self.directory.local_view();
         if !cell::is_routed(&cell.state) {
             return Ok(None);
         }
@@ -146,7 +170,7 @@ impl Headroom {
         }
         // While a cell is upgraded node by node, its build is not checked; it is once all nodes run the same.
         let build = seen.filter(|seen| seen.whole).and_then(|seen| seen.build.ok());
-        let unvouched = self.certifier.unvouched(&view, id, cell, build.as_deref())?;
+        let unvouched = self.unvouched(id, cell, build)?;
         Ok(match (&cell.state, unvouched) {
             (CellState::Closed { by: ClosedBy::Operator | ClosedBy::Certificate { .. } }, Some(_)) => None,
             (_, Some(why)) => {
@@ -168,13 +192,35 @@ impl Headroom {
         })
     }
 
+    fn expire_verified(&self) -> Result<(), StoreError> {
+        let (proofs, now) = (read::proofs(&self.directory.local_view())?, self.clock.wall());
+        let mut verified = self.verified.lock();
+        if verified.proofs != proofs || now >= verified.until {
+            *verified = Verified { until: now.plus(CERTIFICATE_VERIFIED_FOR), proofs, cells: BTreeMap::new() };
+        }
+        Ok(())
+    }
+
+    /// Like [`Certifier::unvouched`], but does not repeat a recent successful check.
+    fn unvouched(&self, id: &CellId, cell: &Cell, build: Option<String>) -> Result<Option<String>, StoreError> {
+        let mut verified = self.verified.lock();
+        let lasts = matches!(&cell.vouched, Vouched::By(certified) if certified.expires > verified.until);
+        if lasts && verified.cells.get(id).is_some_and(|known| known.0 == *cell && known.1 == build) {
+            return Ok(None);
+        }
+        let why = self.certifier.unvouched(&self.directory.local_view(), id, cell, build.as_deref())?;
+        if why.is_none() {
+            verified.cells.insert(id.clone(), (cell.clone(), build));
+        }
+        Ok(why)
+    }
+
     /// Extends the certificate of a cell with tenants before it expires.
     fn renewal(&self, id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
         let view = self.directory.local_view();
-        if !cell::is_routed(&cell.state) || self.certifier.unvouched(&view, id, cell, None)?.is_some() {
-            return Ok(None);
-        }
-        Ok(self.certifier.renewal(&view, id, cell)?)
+        let Some(command) = self.certifier.renewal(&view, id, cell)? else { return Ok(None) };
+        let is_valid = cell::is_routed(&cell.state) && self.certifier.unvouched(&view, id, cell, None)?.is_none();
+        Ok(is_valid.then_some(command))
     }
 
     /// Stamps the next cell if a region is short of headroom.

@@ -28,6 +28,7 @@ fn headroom(world: &World, floor_percent: u64, cells_max: u64) -> Headroom {
         provisioner: cx.provisioner.clone(),
         certifier: cx.certifier.clone(),
         watch: cx.watch.clone(),
+        verified: Default::default(),
         config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
         clock: cx.env.clock.clone(),
     }
