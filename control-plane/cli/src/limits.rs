@@ -68,3 +68,5 @@ pub const SESSION_NAME_LENGTH: (usize, usize) = (2, 64);
 pub const MERGES_AT_ONCE: usize = 8;
 /// Characters of an object's key in the name of its downloaded file.
 pub const FILE_KEY_CHARS_MAX: usize = 180;
+/// Cells whose usage is fetched at the same time.
+pub const USAGE_CELLS_AT_ONCE: usize = 16;

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     endpoints::{cells, monitoring},
+    limits::USAGE_CELLS_AT_ONCE,
     names::label,
 };
 use bulkhead_model::{
@@ -15,6 +16,7 @@ use bulkhead_model::{
     text::bytes,
 };
 use clap::{Args, ValueEnum};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::cmp::Reverse;
 
 #[derive(Debug, Args)]
@@ -151,20 +153,25 @@ async fn of_all(
             .map(|cell| cell.cell)
             .collect(),
     };
-    let mut whole: Option<UsageReport> = None;
-    for cell in cells {
-        let mut after = None;
-        loop {
-            let page = api.call(monitoring::CELL_USAGE.of(&cell).with_all(query).with("after", after)).await?;
-            let Some(last) = page.accounts.last().map(|used| used.account_id) else { break };
-            after = Some(last);
-            match &mut whole {
-                Some(whole) => whole.accounts.extend(page.accounts),
-                None => whole = Some(page),
-            }
-        }
+    let reports: Vec<_> = cells.iter().map(|cell| of_cell(api, cell, query)).collect();
+    let reports: Vec<_> = stream::iter(reports).buffered(USAGE_CELLS_AT_ONCE).try_collect().await?;
+    let final_until = reports.iter().flatten().map(|page| page.final_until).min().unwrap_or_default();
+    Ok(UsageReport { final_until, accounts: reports.into_iter().flatten().flat_map(|page| page.accounts).collect() })
+}
+
+/// All pages of one cell.
+async fn of_cell(
+    api: &Connection,
+    cell: &CellId,
+    query: &[(&str, Option<String>)],
+) -> Result<Vec<UsageReport>, CliError> {
+    let (mut pages, mut after) = (Vec::new(), None);
+    loop {
+        let page = api.call(monitoring::CELL_USAGE.of(cell).with_all(query).with("after", after)).await?;
+        let Some(last) = page.accounts.last() else { return Ok(pages) };
+        after = Some(last.account_id);
+        pages.push(page);
     }
-    Ok(whole.unwrap_or_default())
 }
 
 fn people(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
