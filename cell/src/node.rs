@@ -237,7 +237,7 @@ async fn serve(
     };
     let [cell_summary, node_summary] = summaries.routes(config.admin_token.clone(), config.peer_token.clone());
     let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
-    let admin = bulkhead_cell_admin::routes(services.admin, Arc::new([config.admin_token.clone()]), metrics);
+    let admin = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
     let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
         [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(wire));

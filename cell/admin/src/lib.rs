@@ -162,8 +162,11 @@ impl Admin {
     }
 }
 
-/// All routes of the admin listener: the API, which requires one of `tokens`, and health, which is open to anyone.
-pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
+/// All routes of the admin listener: the API, which requires `token`, and health, which is open to anyone. Only the route of transfers
+/// also accepts tickets.
+pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
+    let gate = moves::tickets::Gate::new(&admin.identity.cell, token.clone(), admin.env.clock.clone());
+    let transfers = admin.moves.clone().routes::<Admin>().route_layer(from_fn_with_state(admin.clone(), fleet::check));
     let health = health::routes(metrics, Arc::clone(&admin.waits));
     Router::new()
         .route("/admin/v1/form", post(cell::form))
@@ -216,9 +219,10 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))
         .route("/admin/v1/accounts/{account}/settings", put(accounts::put_settings))
         .route("/admin/v1/accounts/{account}/keys/{key}", put(accounts::put_key).delete(accounts::delete_key))
-        .merge(admin.moves.clone().routes())
+        .route(bulkhead_moves::ticket::PUBLIC_KEY_PATH, post(moves::key_pair::public_key))
         .route_layer(from_fn_with_state(admin.clone(), fleet::check))
-        .route_layer(from_fn_with_state(tokens, auth::require))
+        .route_layer(from_fn_with_state(Arc::<[Token]>::from([token]), auth::require))
+        .merge(transfers.route_layer(from_fn_with_state(gate, moves::tickets::authenticate)))
         .layer(DefaultBodyLimit::max(ADMIN_BODY_BYTES_MAX))
         .with_state(admin)
         .merge(health)

@@ -88,8 +88,7 @@ impl Node {
                 false => vec!["the group to be formed".into()],
             }),
         };
-        let tokens = Arc::new([Token::new(TOKEN).expect("long enough")]);
-        let app = routes(admin.clone(), tokens, Metrics::detached());
+        let app = routes(admin.clone(), Token::new(TOKEN).expect("long enough"), Metrics::detached());
         Self { admin, app, _dir: dir }
     }
 

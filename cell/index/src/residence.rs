@@ -161,6 +161,8 @@ pub enum MoveCommand {
         step: u64,
         page: Box<Page>,
     },
+    /// Does nothing if the cell has a private key already.
+    CreatePrivateKey(PrivateKey),
 }
 
 /// The region in the ARNs of an account's named keys, which policies and buckets have stored. Only an account that may leave its region has this row.
@@ -226,5 +228,15 @@ pub struct AccountSecret(pub Vec<u8>);
 impl std::fmt::Debug for AccountSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("AccountSecret(<redacted>)")
+    }
+}
+
+/// The cell's X25519 key for transfers, sealed with the cell key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateKey(pub Vec<u8>);
+
+impl std::fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PrivateKey(<redacted>)")
     }
 }

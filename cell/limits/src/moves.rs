@@ -5,6 +5,10 @@ use std::time::Duration;
 
 /// Inline bodies of one page that are stored as chunks at once.
 pub const SPILLS_AT_ONCE: usize = 32;
+/// Exported blobs whose account a node remembers. The node holds up to twice as many.
+pub const EXPORTED_BLOBS_KEPT: usize = 65_536;
+/// Other cells for which a node caches the result of the key agreement.
+pub const SHARED_SECRETS_MAX: usize = 4_096;
 /// Rows of one page. Applying them delays the writes of other accounts.
 pub const PAGE_ROWS_MAX: usize = 512;
 /// Size of a page's rows and inline bodies, unless it has only one row. The target adds the origins of blobs.

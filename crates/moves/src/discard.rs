@@ -66,7 +66,7 @@ impl Verification {
             return Ok(None);
         }
         // Chunks are useless without the account's key, which this call opens.
-        home.call::<Bytes>(&Call::Sample).await?;
+        home.clone().paired(crate::ticket::PublicKey::NOBODY).call::<Bytes>(&Call::Sample).await?;
         if served_epoch(home).await? != epoch {
             return Ok(None);
         }

@@ -31,6 +31,11 @@ const SCHEME: &str = "Ticket ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublicKey(pub [u8; 32]);
 
+impl PublicKey {
+    /// Makes a cell seal secrets with a random key that it then discards.
+    pub const NOBODY: Self = Self([0; 32]);
+}
+
 /// One side of one kind of job. Add new variants only at the end, because cells running other builds decode them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grant {

@@ -69,7 +69,8 @@ pub async fn require(
     if presented { next.run(request).await } else { unauthorized() }
 }
 
-fn unauthorized() -> axum::response::Response {
+/// The response to a request without a valid token.
+pub fn unauthorized() -> axum::response::Response {
     let error = ApiError::new("unauthorized", "send a valid token as Authorization: Bearer <token>");
     (StatusCode::UNAUTHORIZED, axum::Json(error)).into_response()
 }

@@ -115,6 +115,7 @@ impl Moves {
                 row.value = None;
             }
         }
+        self.check_restored(&parcel).await?;
         self.with_key(key).receive(account, step, parcel).await
     }
 }

@@ -3,7 +3,7 @@
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{command::Refusal, format::FormatError, index::SubmitError};
 use bulkhead_cell_ops::{OpError, encryption::KeyError};
-use bulkhead_moves::call::Failure;
+use bulkhead_moves::{call::Failure, ticket::TicketError};
 use bulkhead_replica::{ReadError, StoreError};
 use bulkhead_service::env::BlockingError;
 
@@ -55,6 +55,8 @@ pub enum MoveError {
     #[error(transparent)]
     Op(#[from] OpError),
     #[error(transparent)]
+    Ticket(#[from] TicketError),
+    #[error(transparent)]
     Message(#[from] Failure),
     #[error("cannot decode a page: {0}")]
     Format(#[from] FormatError),
@@ -92,6 +94,7 @@ impl From<MoveError> for Failure {
             MoveError::Put(error) => matches!(error, PutError::Size { .. }),
             // A chunk that is missing may belong to an object that was deleted since the page was read.
             MoveError::Get(_)
+            | MoveError::Ticket(_)
             | MoveError::OlderNodes
             | MoveError::OlderFormat(_)
             | MoveError::ClockBehind(_)

@@ -1,4 +1,4 @@
-//! Handles the control plane's calls for moves, standbys, backups and replication ([`bulkhead_moves::call`]).
+//! Handles the calls for moves, standbys, backups and replication ([`bulkhead_moves::call`]).
 //!
 //! ```text
 //!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
@@ -18,6 +18,7 @@ mod error;
 pub mod export;
 mod flatten;
 mod inspect;
+pub(crate) mod key_pair;
 mod objects;
 pub mod origins;
 mod outdated;
@@ -32,12 +33,13 @@ mod spill;
 pub mod standby;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tickets;
 pub mod translate;
 pub mod undo;
 
 use arrivals::Arrivals;
 use axum::{
-    Router,
+    Extension, Router,
     extract::{DefaultBodyLimit, Path, State},
     routing::post,
 };
@@ -61,20 +63,26 @@ use bulkhead_moves::{
     backup::RestoreObject,
     call::{self, Call, Exported, Failure, Proof, Status},
     limits::MESSAGE_BYTES_MAX,
+    ticket::{PublicKey, TicketError},
 };
 use bulkhead_service::{auth::Token, flaw};
 use bytes::Bytes;
 use error::MoveError;
-use secrets::TransferKey;
+use parking_lot::Mutex;
+use secrets::{Message, TransferKey};
 use serde::Serialize;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
-/// Cheap to clone.
+/// Each call gets its own clone.
 #[derive(Clone)]
 pub struct Moves {
     cell: NodeContext,
     key: TransferKey,
+    /// `None` if the caller has the admin token.
+    ticket_account: Option<AccountId>,
+    shared_secrets: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
+    exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     arrivals: Arc<Arrivals>,
     pub(crate) holders: Arc<damage::holders::Search>,
     rescued: rescue::messages::Rescued,
@@ -90,26 +98,40 @@ struct Next {
 }
 
 impl Moves {
-    /// The key that protects secrets in transit is derived from `fleet_token`, which all cells use to authenticate to the control plane.
+    /// `fleet_token` protects secrets in transit only if a call has the admin token and no peer, which older cells and control planes require.
     pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
         Self {
             rescued: rescue::messages::Rescued::default(),
             cell,
             key: TransferKey::new(fleet_token),
+            ticket_account: None,
+            shared_secrets: Arc::default(),
+            exported_blobs: Arc::default(),
             arrivals: Arc::default(),
             holders: Arc::default(),
         }
     }
 
-    /// The route of the calls. The caller adds the check of the token.
+    /// The route of the calls. The caller adds authentication.
     pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
-        let serve =
-            async |State(moves): State<Self>, Path(account): Path<AccountId>, body: Bytes| match call::decode(&body) {
-                Ok(call) => Box::pin(moves.answer(account, call)).await,
-                Err(failure) => call::encode(&Err::<(), _>(failure)),
-            };
-        let route = post(serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
+        let route = post(Self::serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
         Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
+    }
+
+    async fn serve(
+        State(mut moves): State<Self>,
+        Path(account): Path<AccountId>,
+        caller: Option<Extension<tickets::Caller>>,
+        body: Bytes,
+    ) -> Bytes {
+        let admitted = match (call::decode(&body), caller) {
+            (Ok(call), Some(Extension(caller))) => moves.admit(caller, account, call).await,
+            (call, _) => call.map_err(MoveError::from),
+        };
+        match admitted {
+            Ok(call) => Box::pin(moves.answer(account, call)).await,
+            Err(error) => encode::<()>(Err(error)),
+        }
     }
 
     async fn answer(&self, account: AccountId, call: Call) -> Bytes {
@@ -128,9 +150,7 @@ impl Moves {
             Call::Export { follower, position } => {
                 encode(self.export(account, follower, &position, false).await.map(|(exported, _)| exported))
             }
-            Call::Import { began, step, page } => {
-                encode(async { self.receive(account, (began, step), format::decode(&page)?).await }.await)
-            }
+            Call::Import { began, step, page } => encode(self.import(account, (began, step), &page).await),
             Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
             Call::WriteChunk { import, blob, index, chunk } => {
                 encode(self.write_chunk(account, import, (blob, index), chunk).await)
@@ -163,6 +183,7 @@ impl Moves {
             Call::Restore { began, step, page, bodies, lost, key } => {
                 encode(self.restore(account, (began, step), (&page, bodies), &lost, key).await)
             }
+            Call::BackSealed { .. } | Call::RestoreSealed { .. } => encode::<()>(Err(TicketError::Invalid.into())),
             Call::PutBack { bucket, key, object, body, began } => {
                 let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0 };
                 encode(self.put_back(account, wanted).await)
@@ -180,6 +201,15 @@ impl Moves {
             Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
             Call::Undo(call) => self.answer_undo(account, call).await,
         }
+    }
+
+    async fn import(
+        &self,
+        account: AccountId,
+        step: (bulkhead_model::Epoch, u64),
+        page: &[u8],
+    ) -> Result<call::Receipt, MoveError> {
+        self.receive(account, step, format::decode(self.key.verify(Message::Page, page)?)?).await
     }
 
     async fn prove(&self, account: AccountId) -> Result<Proof, MoveError> {
@@ -294,13 +324,15 @@ impl Moves {
         }
         let is_new = found.parcel.page.position != before;
         if is_new {
+            self.note_exported(found.parcel.sources.values().copied());
             self.seal(&view, account, &mut found.parcel.page).await?;
         }
         Ok(Next { found, is_new, proof, view })
     }
 
     fn exported(&self, Next { found, is_new, .. }: &Next) -> Exported {
-        let (page, position) = (is_new.then(|| found.parcel.encode()), call::encode(&found.parcel.page.position));
+        let page = is_new.then(|| self.key.sign(Message::Page, found.parcel.encode()));
+        let position = call::encode(&found.parcel.page.position);
         Exported { page, position, is_last: found.is_last, is_busy: self.is_busy() }
     }
 }

@@ -1,6 +1,6 @@
 //! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks permissions.
 
-use super::{Moves, error::MoveError, objects::Incoming};
+use super::{Moves, error::MoveError, objects::Incoming, secrets::Message};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
     format::{self, Record},
@@ -153,7 +153,7 @@ impl Moves {
                 version,
                 object: sent.clone(),
             };
-            (to.bucket.clone(), format::encode(&replica).into())
+            (to.bucket.clone(), self.key.sign(Message::Replica, format::encode(&replica)))
         };
         Ok(destinations.into_iter().map(one).collect())
     }
@@ -165,12 +165,16 @@ impl Moves {
         object: Object,
         secret: Option<Vec<u8>>,
     ) -> Result<Sent, StoreError> {
-        if object.manifest.is_some() { Ok(self.flatten(object)) } else { by_origins(view, object, secret) }
+        if object.manifest.is_some() {
+            return Ok(self.flatten(object));
+        }
+        by_origins(view, object, secret).inspect(|sent| self.note_exported(sent.sources.iter().copied()))
     }
 
     pub(super) async fn read_replica(&self, replica: &[u8], chunk: (u128, u32)) -> Result<Chunk, MoveError> {
         let ReplicatedVersion { role: Role { account, source, .. }, key, version, object, .. } =
-            format::decode(replica)?;
+            format::decode(self.key.verify(Message::Replica, replica)?)?;
+        self.check_owner(Some(account))?;
         let find = move |view: &IndexView| {
             let Some(bucket) = view.bucket(&source)?.filter(|bucket| bucket.owner == account) else { return Ok(None) };
             Ok(history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?.and_then(Found::object))
@@ -180,7 +184,8 @@ impl Moves {
     }
 
     pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
-        let ReplicatedVersion { role, to, key, version, object: sent } = format::decode(replica)?;
+        let ReplicatedVersion { role, to, key, version, object: sent } =
+            format::decode(self.key.verify(Message::Replica, replica)?)?;
         let (view, role) = (self.serving(account).await?, role.caller(&self.cell, account)?);
         let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
         let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;

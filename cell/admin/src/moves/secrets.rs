@@ -16,6 +16,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::encryption::Secret;
 use bulkhead_model::AccountId;
+use bulkhead_moves::ticket::TicketError;
 use bulkhead_service::{auth::Token, env::Rng};
 use bytes::Bytes;
 
@@ -26,6 +27,17 @@ const OBJECT: &[u8] = b"object";
 pub struct TransferKey {
     wraps: Secret,
     seals: CellKey,
+    /// `None` for backups and older cells, whose messages have no MAC.
+    signs: Option<[u8; 32]>,
+}
+
+/// The kinds of messages between cells. A MAC covers the kind, so these numbers must not change.
+#[derive(Clone, Copy)]
+pub enum Message {
+    Page = 1,
+    UndoPage = 2,
+    Replica = 3,
+    Unsent = 4,
 }
 
 impl TransferKey {
@@ -35,7 +47,29 @@ impl TransferKey {
 
     pub fn of(bytes: [u8; 32]) -> Self {
         let wraps = Secret::new(bytes);
-        Self { seals: CellKey::new(wraps.derive_bytes("seals secrets", &[])), wraps }
+        Self { seals: CellKey::new(wraps.derive_bytes("seals secrets", &[])), wraps, signs: None }
+    }
+
+    /// The key of two cells for one account, or for their replicas.
+    pub fn of_pair(shared_secret: &[u8; 32], account: Option<AccountId>) -> Self {
+        let material: Vec<u8> = shared_secret.iter().copied().chain(account.into_iter().flat_map(bound)).collect();
+        let signs = Some(blake3::derive_key("Bulkhead: messages between two cells", &material));
+        Self { signs, ..Self::of(blake3::derive_key("Bulkhead: secrets between two cells", &material)) }
+    }
+
+    /// Appends a MAC, so that a worker cannot alter the message.
+    pub fn sign(&self, kind: Message, message: impl Into<Bytes>) -> Bytes {
+        let message: Bytes = message.into();
+        let Some(key) = &self.signs else { return message };
+        [&message[..], mac(key, kind, &message).as_bytes()].concat().into()
+    }
+
+    /// Returns the message without its MAC.
+    pub fn verify<'m>(&self, kind: Message, signed: &'m [u8]) -> Result<&'m [u8], TicketError> {
+        let Some(key) = &self.signs else { return Ok(signed) };
+        let (message, tag) = signed.split_last_chunk::<32>().ok_or(TicketError::NotAuthentic)?;
+        // A hash compares in constant time.
+        if mac(key, kind, message) == *tag { Ok(message) } else { Err(TicketError::NotAuthentic) }
     }
 
     /// Wraps the secret of an object. Part of the format of backups.
@@ -119,6 +153,10 @@ impl Moves {
         let is_same = own.open_account(account, &sealed) == Ok(own.of_account(view.reader(), account)?);
         if is_same { Ok(()) } else { Err(MoveError::Secrets) }
     }
+}
+
+fn mac(key: &[u8; 32], kind: Message, message: &[u8]) -> blake3::Hash {
+    blake3::Hasher::new_keyed(key).update(message).update(&[kind as u8]).finalize()
 }
 
 fn has(page: &Page, key: &[u8]) -> bool {

@@ -28,6 +28,11 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
         MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,
         MoveCommand::Forget { account, step } => forget(draft, account, step, None)?,
         MoveCommand::ProvenForget { account, step, proof } => forget(draft, account, step, Some(&proof))?,
+        MoveCommand::CreatePrivateKey(key) => {
+            if draft.get(&keys::meta::private_key())?.is_none() {
+                draft.put(keys::meta::private_key(), &key);
+            }
+        }
         MoveCommand::KeepRegion { account, region } => {
             let (row, presence) = (keys::accounts::key_region(account), residence(draft, account)?.presence);
             if matches!(presence, Presence::Serving { .. }) && draft.get(&row)?.is_none() {

@@ -108,6 +108,7 @@ impl Record for Envelope {
             Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::Transition { .. } => V14,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_)
+            | Command::Move(MoveCommand::CreatePrivateKey(_))
             | Command::Queue(..)
             | Command::Listen { .. }
             | Command::Share(_)

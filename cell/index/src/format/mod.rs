@@ -27,7 +27,7 @@ use super::{
     },
     recovery::{FleetNotes, StoredTombstone},
     replication::{Replication, Status},
-    residence::{AccountSecret, KeyRegion, Residence},
+    residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
     sharing::{Deduplication, Savings, SharedBlob},
     storage_class::StorageClass,
     undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
@@ -229,6 +229,7 @@ impl Record for UndoLog {
 records! {
     V14;
     LogPosition => "the position of a copied undo log";
+    PrivateKey => "the cell's private key";
 }
 
 impl Record for DeletedBucket {

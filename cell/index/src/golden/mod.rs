@@ -37,6 +37,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 mod notifications;
+mod private_key;
 mod queues;
 mod recovery;
 mod relocation;

@@ -14,6 +14,7 @@
 //! | `0a` | [`Usage`]: inline bodies, if the blueprint limits them |
 //! | `20` | [`FleetNotes`], once the control plane has stored them |
 //! | `21`, path | [`StoredTombstone`] |
+//! | `22` | [`PrivateKey`], since the first transfer |
 
 use super::{Row, take_u64};
 use crate::{
@@ -22,7 +23,7 @@ use crate::{
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
     recovery::{FleetNotes, StoredTombstone},
-    residence::Residence,
+    residence::{PrivateKey, Residence},
 };
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Family, StoreError};
@@ -42,6 +43,7 @@ const ROOT_KEYS: u8 = 9;
 const INLINE_USAGE: u8 = 0x0a;
 const NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
+const PRIVATE_KEY: u8 = 0x22;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
@@ -88,6 +90,10 @@ pub fn root_keys() -> Row<RootKeys> {
 /// The fleet that the cell belongs to.
 pub fn fleet() -> Row<OwnFleet> {
     Row::new(FAMILY, vec![FLEET])
+}
+
+pub fn private_key() -> Row<PrivateKey> {
+    Row::new(FAMILY, vec![PRIVATE_KEY])
 }
 
 pub fn notes() -> Row<FleetNotes> {

@@ -4,7 +4,9 @@
 //! A version with a manifest is [flattened](crate::moves::flatten), so the copy does not depend on any blob that the new cell has.
 
 use super::{permanent, search::Summary};
-use crate::moves::{Moves, error::MoveError, objects::Incoming, replicas::Sent};
+use crate::moves::{
+    Moves, error::MoveError, objects::Incoming, replicas::Sent, secrets::Message, tickets::bucket_owner,
+};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
     encryption::{KeyCommand, KeyKind},
@@ -63,8 +65,9 @@ impl Moves {
         chunk: (u128, u32),
     ) -> Result<Chunk, MoveError> {
         let Summary { place: (bucket, key, id), .. } = call::decode(summary)?;
-        let Carried { sent, .. } = call::decode(version)?;
+        let Carried { sent, .. } = call::decode(self.key.verify(Message::Unsent, version)?)?;
         let (stored, view) = self.read(move |view| Ok(unsent::version(view.reader(), bucket, &key, id)?)).await?;
+        self.check_owner(bucket_owner(&view, bucket)?)?;
         self.read_flattened((&view, account), stored, sent, chunk).await
     }
 

@@ -5,7 +5,7 @@ mod kept;
 pub(super) mod messages;
 pub mod search;
 
-use super::{Moves, encode, error::MoveError};
+use super::{Moves, encode, error::MoveError, secrets::Message};
 use bulkhead_cell_index::{
     format::V14,
     keys::buckets,
@@ -33,13 +33,19 @@ impl Moves {
                     self.read(move |view| rescued.others(view, account, search::lacking(view, account, candidates)?));
                 encode(read.await.map(|(lacking, _)| lacking))
             }
-            Call::Read { summary } => encode(match summary.strip_prefix(messages::MARK) {
-                Some(summary) => self.read_message(account, summary).await,
-                None => self.read_unsent(account, &summary).await,
-            }),
-            Call::Store { version } => encode(match version.strip_prefix(messages::MARK) {
-                Some(message) => self.store_message(account, message).await,
-                None => self.store_unsent(account, &version).await,
+            Call::Read { summary } => {
+                let read = match summary.strip_prefix(messages::MARK) {
+                    Some(summary) => self.read_message(account, summary).await,
+                    None => self.read_unsent(account, &summary).await,
+                };
+                encode(read.map(|version| self.key.sign(Message::Unsent, version)))
+            }
+            Call::Store { version } => encode(match self.key.verify(Message::Unsent, &version) {
+                Ok(version) => match version.strip_prefix(messages::MARK) {
+                    Some(message) => self.store_message(account, message).await,
+                    None => self.store_unsent(account, version).await,
+                },
+                Err(error) => Err(error.into()),
             }),
             Call::ReadFlattened { summary, version, blob, index } => {
                 encode(self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await)

@@ -3,12 +3,13 @@
 pub mod export;
 pub mod translate;
 
-use super::{Moves, arrivals::Arrival, encode, error::MoveError};
+use super::{Moves, arrivals::Arrival, encode, error::MoveError, secrets::Message};
 use bulkhead_cell_index::{
     command::Command,
     epochs::BlobLease,
     format::{self, V14},
     keys,
+    record::{Layout, Object},
     undo::{
         self, UndoCommand,
         transfer::{LogPosition, LogTransfer},
@@ -62,12 +63,17 @@ impl Moves {
             found = read().await?.0;
         }
         let to = found.parcel.as_ref().map(|parcel| parcel.page.to.clone()).or(from);
-        let page = found.parcel.map(|parcel| format::encode(&parcel).into());
+        for object in found.parcel.iter().flat_map(|parcel| &parcel.page.records).filter_map(|record| record.object()) {
+            if let Layout::Segments(segments) = format::decode::<Object>(object)?.layout {
+                self.note_exported(segments.iter().map(|segment| segment.blob));
+            }
+        }
+        let page = found.parcel.map(|parcel| self.key.sign(Message::UndoPage, format::encode(&parcel)));
         Ok(UndoExported { page, position: call::encode(&to), is_last: found.is_last })
     }
 
     async fn receive_undo(&self, account: AccountId, began: Epoch, page: &[u8]) -> Result<Receipt, MoveError> {
-        let parcel: LogParcel = format::decode(page)?;
+        let parcel: LogParcel = format::decode(self.key.verify(Message::UndoPage, page)?)?;
         if self.cell.chunks.is_room_scarce() {
             return Err(MoveError::DiskFull);
         }
