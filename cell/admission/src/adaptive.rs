@@ -9,9 +9,10 @@
 
 use super::cost::Cost;
 use bulkhead_cell_limits::{
-    COST_CHUNK_SAMPLED_MIN, COST_COMMIT, COST_PIECE_READ, COST_SAMPLED_MAX, LATENCY_PROBE, LATENCY_PROBE_EVERY,
-    LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE, LIMIT_FIRST, LIMIT_MAX, LIMIT_MIN, LIMIT_SAMPLES,
-    LIMIT_WINDOW,
+    COST_CHUNK_SAMPLED_MIN, COST_COMMIT, COST_PIECE_READ, COST_SAMPLED_MAX, DEFAULT_LATENCY_OBJECTIVE, LATENCY_PROBE,
+    LATENCY_PROBE_EVERY, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE, LIMIT_FIRST, LIMIT_MAX, LIMIT_MIN,
+    LIMIT_SAMPLES, LIMIT_WINDOW,
+    moves::{BUSY_PERIOD, BUSY_SLOW_STAGES},
 };
 use bulkhead_s3::Class;
 use std::time::Duration;
@@ -74,6 +75,29 @@ pub struct ConcurrencyLimit {
     /// When the next probe begins, and when the current one ends.
     probe_at: Instant,
     probing_until: Option<Instant>,
+    tail: Tail,
+}
+
+/// Counts the slow samples that take over half the default latency objective. Tenants notice these long before most samples are slow.
+#[derive(Debug)]
+struct Tail {
+    began: Instant,
+    samples: u64,
+    slow: u64,
+    slow_until: Instant,
+}
+
+impl Tail {
+    fn sample(&mut self, now: Instant, is_slow: bool) {
+        if now >= self.began + BUSY_PERIOD {
+            (self.began, self.samples, self.slow) = (now, 0, 0);
+        }
+        self.samples += 1;
+        self.slow += u64::from(is_slow);
+        if is_slow && self.slow >= BUSY_SLOW_STAGES && self.slow * 100 > self.samples {
+            self.slow_until = now + BUSY_PERIOD;
+        }
+    }
 }
 
 /// Samples since the last decision on the limit.
@@ -138,7 +162,13 @@ impl ConcurrencyLimit {
             window: Window::new(now),
             probe_at: now + LATENCY_PROBE_EVERY,
             probing_until: None,
+            tail: Tail { began: now, samples: 0, slow: 0, slow_until: now },
         }
+    }
+
+    /// Whether tenants' tail latency has recently been high.
+    pub fn is_slow(&self, now: Instant) -> bool {
+        now < self.tail.slow_until
     }
 
     /// Units that may be executed at once now.
@@ -165,6 +195,7 @@ impl ConcurrencyLimit {
         least.take(took);
         seen.samples += 1;
         seen.slow += u32::from(took > least.target());
+        self.tail.sample(now, took > least.target().max(DEFAULT_LATENCY_OBJECTIVE / 2));
         self.probe(now);
         if self.window.samples() >= LIMIT_SAMPLES && now >= self.window.began + LIMIT_WINDOW {
             self.decide();
@@ -226,6 +257,20 @@ mod tests {
         adaptive: ConcurrencyLimit,
         /// Latencies of the current run.
         seen: Vec<Duration>,
+    }
+
+    #[test]
+    fn a_node_is_slow_only_while_its_tail_latency_is_unusually_high() {
+        for (usual_ms, slow_one_in, expected) in [(5, 20, true), (5, 200, false), (150, 20, false)] {
+            let now = Env::system().clock.now();
+            let mut adaptive = ConcurrencyLimit::new(now);
+            for sample in 1..=4_000 {
+                let took = if sample % slow_one_in == 0 { 200 } else { usual_ms };
+                adaptive.sample(now, Signal::Commit, Duration::from_millis(took));
+            }
+            assert_eq!(adaptive.is_slow(now), expected, "usually {usual_ms} ms, one in {slow_one_in} slow");
+            assert!(!adaptive.is_slow(now + BUSY_PERIOD));
+        }
     }
 
     const COST: u64 = 4;

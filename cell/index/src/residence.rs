@@ -163,6 +163,14 @@ pub enum MoveCommand {
     },
     /// Does nothing if the cell has a private key already.
     CreatePrivateKey(PrivateKey),
+    /// Like `ImportShared`, but refused unless the copy is at the preceding step and at `from`. A copy that is rebuilt repeats its steps.
+    ImportOnto {
+        account: AccountId,
+        began: Epoch,
+        step: u64,
+        from: Box<Position>,
+        page: Box<Page>,
+    },
 }
 
 /// The region in the ARNs of an account's named keys, which policies and buckets have stored. Only an account that may leave its region has this row.

@@ -28,6 +28,12 @@ pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
 pub const PAGE_PACK_FRACTION: u64 = 16;
 /// Bytes of the feed that one page covers.
 pub const PAGE_FEED_BYTES: usize = 2 << 20;
+/// A call takes no further page after this size or time.
+pub const BATCH_BYTES: usize = 4 << 20;
+pub const BATCH_TIME: Duration = Duration::from_secs(2);
+const _: () = assert!((BATCH_BYTES + RECORD_BYTES_MAX) * 2 <= bulkhead_moves::limits::MESSAGE_BYTES_MAX);
+/// Blobs of one batch that are stored ahead of their pages.
+pub const STAGED_BLOBS_MAX: usize = 10_240;
 /// A follower's position is written down when it has read so many entries, or after so long.
 pub const READ_NOTED_ENTRIES: u64 = 128;
 pub const READ_NOTED_EVERY: Duration = Duration::from_secs(60 * 60);
@@ -36,6 +42,8 @@ pub const ARRIVAL_KEPT: Duration = Duration::from_secs(60);
 /// Pages and objects for whose chunks a node waits at once, and those of one account among them.
 pub const ARRIVALS_MAX: usize = 256;
 pub const ARRIVALS_PER_ACCOUNT_MAX: usize = 64;
+/// Pages and batches among the arrivals of one account. Two workers on the same copy must not displace each other's.
+pub const PAGE_ARRIVALS_MAX: usize = 2 * (bulkhead_moves::limits::BATCHES_PER_RUN + 1);
 /// Destination buckets in the replication rules of one bucket.
 pub const DESTINATIONS_MAX: usize = 16;
 /// Queues of replication that a cell names at once, versions in one answer, and their size after which it takes no more.
@@ -69,6 +77,9 @@ pub const HOLDERS_LISTED: usize = 16 * LOST_CHUNKS_LISTED;
 pub const HOLDER_PAGES_PER_CALL: usize = 64;
 /// A node is busy when tenants use more of its concurrency limit.
 pub const BUSY_PERCENT: u64 = 50;
+/// A node is also busy for this long once so many stages of tenants' requests, and over 1% of them, were slow within that time.
+pub const BUSY_PERIOD: Duration = Duration::from_secs(2);
+pub const BUSY_SLOW_STAGES: u64 = 10;
 /// Interval between checks whether the uploads that a fence waits for have ended.
 pub const UPLOADS_LOOK: Duration = Duration::from_millis(2);
 /// Interval between checks for rows of discarded copies, and the pause between two commands that delete some.

@@ -212,6 +212,9 @@ pub enum Call {
         lost: Vec<u128>,
         key: crate::ticket::SealedKey,
     },
+    ExportPages(crate::batch::ExportPages),
+    Stage(crate::batch::Stage),
+    ImportPages(crate::batch::ImportPages),
 }
 
 impl Call {
@@ -228,6 +231,9 @@ impl Call {
             | Self::ReadChunk { .. }
             | Self::WriteChunk { .. }
             | Self::Commit { .. }
+            | Self::ExportPages(_)
+            | Self::Stage(_)
+            | Self::ImportPages(_)
             | Self::Sample
             | Self::Try { .. }
             | Self::AwaitUploads { .. }
@@ -316,7 +322,7 @@ pub struct Status {
     pub served_from: u64,
     pub objects: u64,
     pub bytes: u64,
-    /// Tenants keep this node busy.
+    /// Tenants keep this node busy, or their requests are slow.
     pub is_busy: bool,
 }
 
@@ -340,7 +346,7 @@ pub enum Receipt {
 }
 
 /// A blob of the source, with the sizes that it has in the chunk store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Blob {
     pub id: u128,
     pub len: u64,

@@ -7,6 +7,7 @@
 //! Invariants: at most one cell serves an account, and this never depends on a clock. This crate must treat pages as opaque.
 
 pub mod backup;
+pub mod batch;
 pub mod call;
 pub mod damage;
 pub mod discard;
@@ -14,18 +15,20 @@ pub mod kept;
 pub mod limits;
 mod link;
 mod mover;
+mod pace;
 pub mod presence;
 pub mod replication;
 pub mod rescue;
 pub mod standby;
 mod state;
 pub mod ticket;
-mod transfer;
+pub mod transfer;
 pub mod undo;
 
 pub use link::Link;
 pub use mover::{Directory, Mover};
+pub use pace::{Pace, Window};
 pub use state::{Event, Move, Step};
-pub use transfer::{Pace, complete};
+pub use transfer::complete;
 
 pub use presence::{Order, Presence};

@@ -8,12 +8,37 @@ pub const MESSAGE_BYTES_MAX: usize = 20 << 20;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a call that blocks the account's requests and can be retried on another node.
 pub const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Concurrent chunk transfers per page. Small chunks get more concurrency, up to the byte limit, to hide latency between regions.
+/// Concurrent chunk transfers without a window. Small chunks get more concurrency, up to the byte limit, to hide latency between regions.
 pub const CHUNKS_AT_ONCE: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CHUNK_BYTES_AT_ONCE: u64 = 2 << 20;
+/// Bytes of chunks that a job has in flight at first and while a cell is busy, and at most. One chunk is always allowed.
+pub const JOB_WINDOW_FIRST: u64 = 4 << 20;
+pub const JOB_WINDOW_BYTES: u64 = 64 << 20;
+/// Bytes of chunks that a worker has in flight between two cells, from or to one cell, and in total.
+pub const PAIR_WINDOW_BYTES: u32 = 96 << 20;
+pub const CELL_WINDOW_BYTES: u32 = 128 << 20;
+pub const WORKER_WINDOW_BYTES: u32 = 320 << 20;
+const _: () = assert!(PAIR_WINDOW_BYTES < CELL_WINDOW_BYTES && CELL_WINDOW_BYTES * 2 < WORKER_WINDOW_BYTES);
+/// Smaller chunks count with these sizes in the window of a job and in the shared windows. This limits the number of connections.
+pub const JOB_CHUNK_WEIGHT_MIN: u32 = 128 << 10;
+pub const SHARED_CHUNK_WEIGHT_MIN: u32 = 1 << 20;
+/// Windows and batches grow only while their calls are faster than this.
+pub const CALL_TIME_TARGET: Duration = Duration::from_secs(1);
+const _: () = assert!(CALL_TIME_TARGET.as_millis() * 8 <= CALL_TIMEOUT.as_millis());
+/// How far a job may run ahead of its rate limit.
+pub const RATE_BURST: Duration = Duration::from_millis(50);
+/// Pages in one call.
+pub const BATCH_PAGES_MAX: u32 = 16;
+/// Batches that a run holds at once, and batches of several pages that a worker holds.
+pub const BATCHES_PER_RUN: usize = 4;
+pub const BATCHES_PER_WORKER: u32 = 32;
+/// A run exports no further batch after this time, so that its caller can report progress.
+pub const RUN_TIME: Duration = Duration::from_secs(5);
+/// Interval and timeout of a run's checks of which nodes respond and whether they are busy.
+pub const NODES_LOOK: Duration = Duration::from_secs(1);
 /// Versions that are copied from a deposed cell at once.
 pub const RESCUES_AT_ONCE: usize = 8;
-/// Undo log pages sent per page of rows. While the log is behind, most copied objects are replaced before undo records can share their blobs, so the
+/// Undo log pages sent per run of row pages. While the log is behind, most copied objects are replaced before undo records can share their blobs, so the
 /// log has priority.
 pub const UNDO_PAGES_PER_ROUND: usize = 16;
 

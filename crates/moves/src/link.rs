@@ -64,6 +64,11 @@ impl Link {
         Self { current: Arc::new(self.current.load(Ordering::Relaxed).into()), ..self.clone() }
     }
 
+    /// A fork that begins with the node at this index of [`Self::call_all`].
+    pub(crate) fn at(&self, node: usize) -> Self {
+        Self { current: Arc::new(node.into()), ..self.clone() }
+    }
+
     /// The name of this cell's copy as a follower of the account.
     pub fn follower(&self) -> String {
         call::follower(&self.cell)

@@ -58,5 +58,5 @@ pub async fn deliver(source: &Link, target: &Link, replica: Bytes, pace: &Pace) 
             blob => source.chunk(blob, (index, len)).await,
         }
     };
-    transfer::complete(receipt, &target, Some(pace), read).await.map(drop)
+    transfer::relay(receipt, (Some(&source.cell), &target), Some(pace), read).await.map(drop)
 }

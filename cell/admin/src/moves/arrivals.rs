@@ -1,10 +1,10 @@
 //! Tracks imports of pages and objects that are waiting for their chunks.
 //!
-//! This state is kept only in memory. After a restart the control plane resends the import, and the orphaned chunks are garbage-collected.
+//! This state is kept only in memory. After a restart the worker resends the import, and the orphaned chunks are garbage-collected.
 
 use super::{error::MoveError, objects::Recipher};
 use bulkhead_cell_index::{bytes::chunk_count, command::Command, epochs::BlobLease, record::BlobId};
-use bulkhead_cell_limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX};
+use bulkhead_cell_limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX, PAGE_ARRIVALS_MAX};
 use bulkhead_model::AccountId;
 use bulkhead_moves::call::{Blob, Failure};
 use parking_lot::Mutex;
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 pub struct Arrivals(Mutex<BTreeMap<(AccountId, u64), Arrival>>);
 
 pub struct Arrival {
-    pub command: Command,
+    /// `None` for staged blobs, which pages [claim](Arrivals::claim) later.
+    pub command: Option<Command>,
     /// Keep the chunks from being freed until the command has its outcome.
     pub leases: Vec<BlobLease>,
     /// Set if the chunks must be re-encrypted.
@@ -38,10 +39,25 @@ struct Expected {
     ahead: BTreeSet<u32>,
 }
 
+impl Expected {
+    fn is_whole(&self) -> bool {
+        u64::from(self.stored_to) == chunk_count(self.source.len, self.source.chunk_bytes)
+    }
+}
+
 impl Arrival {
-    pub fn new(command: Command, wanted: &[(Blob, BlobId)], leases: Vec<BlobLease>, now: Instant) -> Self {
+    fn is_page(&self) -> bool {
+        matches!(self.command, None | Some(Command::Move(_) | Command::Undo(_)))
+    }
+
+    pub fn new(
+        command: impl Into<Option<Command>>,
+        wanted: &[(Blob, BlobId)],
+        leases: Vec<BlobLease>,
+        now: Instant,
+    ) -> Self {
         let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
-        let bytes = wanted.iter().map(|(blob, _)| blob.len).sum();
+        let (command, bytes) = (command.into(), wanted.iter().map(|(blob, _)| blob.len).sum());
         Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), bytes, touched: now }
     }
 }
@@ -51,10 +67,13 @@ impl Arrivals {
     /// When too many pages wait already.
     pub fn expect(&self, account: AccountId, number: u64, arrival: Arrival) -> Result<(), MoveError> {
         let mut all = self.0.lock();
-        // A page replaces the earlier one of its account.
-        let is_page = |one: &Arrival| matches!(one.command, Command::Move(_) | Command::Undo(_));
-        let is_replaced = |of: AccountId, waiting: &Arrival| of == account && is_page(waiting) && is_page(&arrival);
-        all.retain(|(of, _), waiting| !is_replaced(*of, waiting) && arrival.touched < waiting.touched + ARRIVAL_KEPT);
+        all.retain(|_, waiting| arrival.touched < waiting.touched + ARRIVAL_KEPT);
+        // Failed transfers leave their pages behind, so a new page replaces the one that has been idle longest.
+        let pages = all.range((account, 0)..=(account, u64::MAX)).filter(|(_, waiting)| waiting.is_page());
+        let pages: BTreeSet<_> = pages.map(|(key, waiting)| (waiting.touched, *key)).collect();
+        if let Some((_, idle)) = pages.first().filter(|_| arrival.is_page() && pages.len() >= PAGE_ARRIVALS_MAX) {
+            all.remove(idle);
+        }
         if all.len() >= ARRIVALS_MAX
             || all.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
         {
@@ -115,7 +134,7 @@ impl Arrivals {
     /// restored object could replace an intact one.
     pub fn skip(&self, account: AccountId, number: u64, place: (u32, u32), now: Instant) -> Result<BlobId, MoveError> {
         let blob = self.with(account, number, |arrival| {
-            if !matches!(arrival.command, Command::Move(_) | Command::Undo(_)) {
+            if !arrival.is_page() {
                 return Err(Failure::Permanent("the object is damaged at its source".into()).into());
             }
             Ok(arrival.blobs.get(place.0 as usize).ok_or(MoveError::NoArrival)?.own)
@@ -127,12 +146,27 @@ impl Arrivals {
     pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
         let mut all = self.0.lock();
         let arrival = all.get(&(account, number)).ok_or(MoveError::NoArrival)?;
-        let is_whole =
-            |blob: &Expected| u64::from(blob.stored_to) == chunk_count(blob.source.len, blob.source.chunk_bytes);
-        if !arrival.blobs.iter().all(is_whole) {
+        if !arrival.blobs.iter().all(Expected::is_whole) {
             return Err(MoveError::BadChunk("some chunks of the page have not been received"));
         }
         all.remove(&(account, number)).ok_or(MoveError::NoArrival)
+    }
+
+    /// Removes and returns the completely staged blobs that have these ids in the source. No blob is returned twice.
+    pub fn claim(&self, account: AccountId, number: u64, sources: &BTreeSet<BlobId>) -> Vec<(Blob, BlobLease)> {
+        let mut all = self.0.lock();
+        let Some(staged) = all.get_mut(&(account, number)).filter(|arrival| arrival.command.is_none()) else {
+            return Vec::new();
+        };
+        let ready =
+            staged.blobs.iter().filter(|blob| blob.is_whole() && sources.contains(&BlobId::from(blob.source.id)));
+        let ready: BTreeMap<BlobId, Blob> = ready.map(|blob| (blob.own, blob.source)).collect();
+        let leases = staged.leases.extract_if(.., |lease| ready.contains_key(&lease.blob()));
+        let claimed = leases.map(|lease| (ready[&lease.blob()], lease)).collect();
+        if staged.leases.is_empty() {
+            all.remove(&(account, number));
+        }
+        claimed
     }
 
     fn with<T>(

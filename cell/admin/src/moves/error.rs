@@ -27,6 +27,8 @@ pub enum MoveError {
     NoDigest(String),
     #[error("this node is no longer expecting chunks for this page")]
     NoArrival,
+    #[error("{}", bulkhead_moves::batch::OVERTAKEN)]
+    Overtaken,
     #[error("{0}")]
     BadChunk(&'static str),
     #[error("this node has too many imports in progress")]
@@ -100,6 +102,7 @@ impl From<MoveError> for Failure {
             | MoveError::ClockBehind(_)
             | MoveError::NoDigest(_)
             | MoveError::NoArrival
+            | MoveError::Overtaken
             | MoveError::BadChunk(_)
             | MoveError::Crowded
             | MoveError::Rewinding

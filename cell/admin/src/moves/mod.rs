@@ -12,6 +12,7 @@ mod arrivals;
 mod backup;
 #[cfg(test)]
 mod backup_tests;
+mod batch;
 pub mod damage;
 mod discard;
 mod error;
@@ -156,6 +157,9 @@ impl Moves {
                 encode(self.write_chunk(account, import, (blob, index), chunk).await)
             }
             Call::Commit { import } => encode(self.commit(account, import).await),
+            Call::ExportPages(wanted) => encode(self.export_pages(account, wanted).await),
+            Call::Stage(stage) => encode(self.stage(account, stage).await),
+            Call::ImportPages(sent) => encode(self.import_pages(account, sent).await),
             Call::Sample => encode(self.sample(account).await),
             Call::Try { page } => encode(self.try_sample(account, &page).await),
             Call::AwaitUploads { epoch } => {
@@ -253,7 +257,7 @@ impl Moves {
     }
 
     fn is_busy(&self) -> bool {
-        self.cell.admission.utilisation() > BUSY_PERCENT
+        self.cell.admission.utilisation() > BUSY_PERCENT || self.cell.admission.is_slow()
     }
 
     async fn status(&self, account: AccountId) -> Result<Status, MoveError> {

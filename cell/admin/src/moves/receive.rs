@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     epochs::BlobLease,
     format::V14,
     record::BlobId,
-    residence::{self, MoveCommand},
+    residence::{self, MoveCommand, Position},
 };
 use bulkhead_cell_limits::moves::CLOCK_AWAITED;
 use bulkhead_cell_ops::{OpError, range::chunk_id};
@@ -22,14 +22,34 @@ use bulkhead_moves::{
     Presence,
     call::{Blob, Chunk, Receipt, Status},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
+
+/// The position that a page was exported from, and the arrival that has staged its blobs.
+pub(super) struct Onto {
+    pub from: Position,
+    pub staged: Option<u64>,
+}
 
 impl Moves {
+    /// Imports a page that is identified only by its step. Such pages come from backups and older builds.
     pub(super) async fn receive(
+        &self,
+        account: AccountId,
+        step: (Epoch, u64),
+        parcel: Parcel,
+    ) -> Result<Receipt, MoveError> {
+        match self.receive_onto(account, step, parcel, None).await {
+            Err(MoveError::Overtaken) => Ok(Receipt::Imported(self.status(account).await?)),
+            receipt => receipt,
+        }
+    }
+
+    pub(super) async fn receive_onto(
         &self,
         account: AccountId,
         (began, step): (Epoch, u64),
         parcel: Parcel,
+        onto: Option<Onto>,
     ) -> Result<Receipt, MoveError> {
         // The remaining disk space is reserved for the index, the log and the cell's existing tenants.
         if self.cell.chunks.is_room_scarce() {
@@ -41,15 +61,23 @@ impl Moves {
         }
         let fresh = leases.iter().map(BlobLease::blob).collect();
         let (replica, reusable) = (self.cell.index.replica().clone(), self.reusable(account));
-        let (translated, view) = self
+        let mut staged = BTreeMap::new();
+        if let Some(import) = onto.as_ref().and_then(|onto| onto.staged) {
+            for (source, lease) in self.arrivals.claim(account, import, &parcel.sources.values().copied().collect()) {
+                staged.insert(source, lease.blob());
+                leases.push(lease);
+            }
+        }
+        let from = onto.as_ref().map(|onto| onto.from.clone());
+        let ((Translated { mut page, wanted }, may_share), view) = self
             .read(move |view| {
                 let known = residence::of(view.reader(), account)?;
                 if known.presence != (Presence::Copy { began }) {
                     return Err(Refusal::Presence(known.presence).into());
                 }
                 // A translation is valid only if the copy is exactly at the preceding step.
-                if known.step + 1 != step {
-                    return Ok(None);
+                if known.step + 1 != step || from.is_some_and(|from| from != known.position) {
+                    return Err(MoveError::Overtaken);
                 }
                 // The format is read after the view, so that it is at least that of the view's rows.
                 let format = replica.version();
@@ -57,22 +85,22 @@ impl Moves {
                     return Err(MoveError::OlderFormat(format));
                 }
                 let may_share = format >= V14;
-                Ok(Some((translate::page(view.reader(), parcel, fresh, may_share.then_some(reusable))?, may_share)))
+                let reusable = may_share.then_some(reusable);
+                Ok((translate::staged_page(view.reader(), parcel, fresh, reusable, staged)?, may_share))
             })
             .await?;
-        let Some((Translated { mut page, wanted }, may_share)) = translated else {
-            return Ok(Receipt::Imported(self.status(account).await?));
-        };
         super::rescue::check_evictions(&view, account, &page)?;
         self.unseal(&view, account, &mut page).await?;
         self.await_time(page.time, view.time()?).await?;
         self.check_room_for(&wanted)?;
         self.spill_page(account, &mut page).await?;
         let page = Box::new(page);
-        let command = Command::Move(if may_share {
-            MoveCommand::ImportShared { account, began, step, page }
-        } else {
-            MoveCommand::Import { account, began, step, page }
+        let command = Command::Move(match (may_share, onto) {
+            (true, Some(Onto { from, .. })) => {
+                MoveCommand::ImportOnto { account, began, step, from: Box::new(from), page }
+            }
+            (true, None) => MoveCommand::ImportShared { account, began, step, page },
+            (false, _) => MoveCommand::Import { account, began, step, page },
         });
         self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
     }
@@ -156,7 +184,10 @@ impl Moves {
 
     async fn arrived(&self, account: AccountId, arrival: Arrival) -> Result<Status, MoveError> {
         let Arrival { command, leases: _held, .. } = arrival;
-        let executed = self.execute(command).await;
+        let executed = self.execute(command.ok_or(MoveError::NoArrival)?).await;
+        if let Err(MoveError::Refused(Refusal::ImportSkips { .. })) = executed {
+            return Err(MoveError::Overtaken);
+        }
         if let Err(MoveError::Refused(Refusal::EpochClosed { blob })) = &executed {
             self.cell.index.epoch_closed(blob.epoch);
         }

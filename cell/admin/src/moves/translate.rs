@@ -48,9 +48,21 @@ pub fn page(
     fresh: Vec<BlobId>,
     reusable: Option<Reusable>,
 ) -> Result<Translated, StoreError> {
+    staged_page(view, parcel, fresh, reusable, BTreeMap::new())
+}
+
+/// Like [`page`], but the blobs in `staged` are already stored under new ids.
+pub(super) fn staged_page(
+    view: &dyn Reader,
+    parcel: Parcel,
+    fresh: Vec<BlobId>,
+    reusable: Option<Reusable>,
+    staged: BTreeMap<Blob, BlobId>,
+) -> Result<Translated, StoreError> {
     let Parcel { mut page, sources } = parcel;
     let bodies = std::mem::take(&mut page.bodies).into_iter().collect();
-    let mut translator = Translator { view, fresh, reusable, sources, bodies, kept: Vec::new(), wanted: Vec::new() };
+    let mut translator =
+        Translator { view, fresh, reusable, staged, sources, bodies, kept: Vec::new(), wanted: Vec::new() };
     for bucket in &mut page.buckets {
         translator.bucket(bucket)?;
     }
@@ -62,6 +74,7 @@ struct Translator<'v> {
     view: &'v dyn Reader,
     fresh: Vec<BlobId>,
     reusable: Option<Reusable>,
+    staged: BTreeMap<Blob, BlobId>,
     sources: BTreeMap<BlobId, BlobId>,
     /// Inline bodies by origin, and by their new ids.
     bodies: BTreeMap<BlobId, Bytes>,
@@ -155,7 +168,11 @@ impl Translator<'_> {
             if reused.is_none() {
                 let source = *self.sources.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
                 let Segment { blob, len, chunk_bytes } = if origins.is_some() { segment.encrypted() } else { *segment };
-                self.wanted.push((Blob { id: source.into(), len, chunk_bytes }, blob));
+                let source = Blob { id: source.into(), len, chunk_bytes };
+                match self.staged.remove(&source) {
+                    Some(staged) => segment.blob = staged,
+                    None => self.wanted.push((source, blob)),
+                }
             }
             self.note(origin, false, segment.blob, origins.as_deref_mut());
         }

@@ -361,6 +361,11 @@ impl Admission {
         if state.queue.is_empty() { (state.held * 100 / state.adaptive.limit(now).max(1)).min(100) } else { 100 }
     }
 
+    /// Whether tenants' tail latency has recently been high.
+    pub fn is_slow(&self) -> bool {
+        self.0.state.lock().adaptive.is_slow(self.now())
+    }
+
     pub fn load(&self) -> Load {
         let now = self.0.clock.now();
         let state = self.0.state.lock();

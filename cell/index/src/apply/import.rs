@@ -2,7 +2,7 @@
 //! their claims, users, access keys and usage.
 //!
 //! The rows are those of the other cell, but with this cell's ids of blobs, with secrets sealed by its key, and with the account's key wrapped by its root key.
-//! Totals, references to blobs and indexes follow from them. Pages are numbered, and each is read after the one before was imported: so an import can be
+//! Totals, references to blobs and indexes follow from them. Pages are numbered, and each is read after the one before it: so an import can be
 //! repeated, and never brings back what is older.
 
 use super::{

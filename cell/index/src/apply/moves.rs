@@ -24,6 +24,13 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
         MoveCommand::ImportShared { account, began, step, page } => {
             import::run(draft, account, (began, step), *page, true)?
         }
+        MoveCommand::ImportOnto { account, began, step, from, page } => {
+            let known = residence(draft, account)?;
+            if known.step + 1 != step || known.position != *from {
+                return Err(Refusal::ImportSkips { next: known.step + 1 }.into());
+            }
+            import::run(draft, account, (began, step), *page, true)?
+        }
         MoveCommand::Sweep => feeds::expire(draft)?,
         MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,
         MoveCommand::Forget { account, step } => forget(draft, account, step, None)?,

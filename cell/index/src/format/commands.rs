@@ -128,7 +128,9 @@ impl Record for Envelope {
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })
             | Command::Replica(_) => V13,
             Command::Move(MoveCommand::ProvenOrder { .. } | MoveCommand::ProvenForget { .. }) => V14,
-            Command::Move(MoveCommand::ImportShared { page, .. }) => page.formats().fold(V14, u8::max),
+            Command::Move(MoveCommand::ImportShared { page, .. } | MoveCommand::ImportOnto { page, .. }) => {
+                page.formats().fold(V14, u8::max)
+            }
             Command::Move(_) => V11,
             Command::Undo(UndoCommand::Transfer { transfer: LogTransfer::Import { page, .. }, .. }) => {
                 page.formats().fold(V14, u8::max)

@@ -37,5 +37,8 @@ fn the_transfer_of_undo_logs_has_the_bytes_it_was_released_with() {
     let command =
         Command::Move(MoveCommand::ImportShared { account: account(), began: Epoch(1), step: 2, page: Box::default() });
     lines.add("Command.Move.ImportShared", &Envelope { time, request: None, routed: None, cause: None, command });
+    let (from, page) = Default::default();
+    let command = Command::Move(MoveCommand::ImportOnto { account: account(), began: Epoch(1), step: 2, from, page });
+    lines.add("Command.Move.ImportOnto", &Envelope { time, request: None, routed: None, cause: None, command });
     assert_eq!(lines.0, include_str!("v14_undo_transfer.txt").lines().collect::<Vec<_>>());
 }
