@@ -24,6 +24,7 @@ use bulkhead_model::{
     blueprint::Capacity,
     holdings::HoldingsSum,
 };
+use bulkhead_moves::ticket::{Claims, Grant, PUBLIC_KEY_PATH, PublicKey, TicketKey};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -396,4 +397,30 @@ async fn a_disk_is_not_judged_by_what_its_certification_did_to_it() {
     assert_ne!(disk.figures().sync.samples, 0);
     node.call(Method::DELETE, "/admin/v1/drill", None).await;
     assert_eq!(disk.figures().sync.samples, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ticket_opens_only_the_route_of_transfers() {
+    let (node, moves) = (Node::formed().await, format!("{ACCOUNT}/move"));
+    let (account, expires) = ("100000000001".parse().expect("an id"), bulkhead_model::Timestamp(u64::MAX));
+    let key = TicketKey::new(&node.admin.identity.cell, &Token::new(TOKEN).expect("long enough"));
+    let ticket = key.issue(&Claims { account, grant: Grant::SendReplicas, peer: None, expires });
+    for (request, expected) in [
+        (Request::post(&moves), StatusCode::OK),
+        (Request::delete(ACCOUNT), StatusCode::UNAUTHORIZED),
+        (Request::put(KEY), StatusCode::UNAUTHORIZED),
+        (Request::post(format!("{ACCOUNT}/purge?epoch=1")), StatusCode::UNAUTHORIZED),
+        (Request::post(PUBLIC_KEY_PATH), StatusCode::UNAUTHORIZED),
+    ] {
+        let request = request.header("authorization", ticket.header().expect("hex digits"));
+        let body = Body::from(vec![0; ADMIN_BODY_BYTES_MAX + 1]);
+        assert_eq!(node.send(request.body(body).expect("a request")).await.0, expected);
+    }
+    // Reading this body would fail with another status.
+    let broken = Body::from_stream(futures::stream::iter([Err::<Vec<u8>, _>("the body was read")]));
+    assert_eq!(node.send(Request::post(&moves).body(broken).expect("a request")).await.0, StatusCode::UNAUTHORIZED);
+
+    let is_upgraded = || node.admin.index.replica().version() == bulkhead_cell_index::format::NEWEST;
+    crate::testing::until(&node.admin.env, "the newest format", is_upgraded).await;
+    serde_json::from_slice::<PublicKey>(&node.call(Method::POST, PUBLIC_KEY_PATH, None).await.1).expect("a key");
 }

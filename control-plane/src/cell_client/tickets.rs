@@ -132,3 +132,35 @@ fn out_of_service(cell: &CellId) -> CellError {
 fn transient(error: CellError) -> Failure {
     Failure::Transient(error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{ADMIN, World};
+    use bulkhead_service::auth::Token;
+
+    #[tokio::test]
+    async fn a_cached_key_survives_an_outage_but_not_its_cell() {
+        let (world, cell): (_, CellId) = (World::start().await, "c1".parse().expect("a label"));
+        let (cells, account) = (&world.cx.cells, AccountId::PROBE);
+        let access = Access { cell: cell.clone(), account, grant: Grant::SendReplicas, peer: Some(cell.clone()) };
+        let verifier = TicketKey::new(&cell, &Token::new(ADMIN).expect("long enough"));
+        let refreshed_peer = async |key: Option<PublicKey>, is_down: bool| {
+            world.cell.lock().public_key = key;
+            world.cell.lock().broken = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
+            cells.keys.lock().values_mut().for_each(|cached| cached.refresh_at = cells.env.clock.now());
+            let peer = |ticket| verifier.verify(&ticket, account, Timestamp(0)).expect("valid").peer;
+            cells.ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer))
+        };
+        let [first, second] = [1, 2].map(|byte| Some(PublicKey([byte; 32])));
+        assert_eq!(refreshed_peer(None, false).await, Ok(None));
+        assert!(matches!(refreshed_peer(None, true).await, Err(Failure::Transient(_))), "the format is unknown");
+        assert_eq!(refreshed_peer(first, false).await, Ok(first));
+        assert_eq!(refreshed_peer(second, true).await, Ok(first));
+
+        // The cached key now belongs to an earlier cell with the same name.
+        cells.keys.lock().values_mut().for_each(|cached| cached.created.0 ^= 1);
+        assert!(matches!(refreshed_peer(second, true).await, Err(Failure::Transient(_))));
+        assert_eq!(refreshed_peer(second, false).await, Ok(second));
+    }
+}

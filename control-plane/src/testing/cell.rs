@@ -20,7 +20,10 @@ use bulkhead_model::{
     },
     holdings::{Adder, HoldingsSum},
 };
-use bulkhead_moves::call::{self, Call};
+use bulkhead_moves::{
+    call::{self, Call},
+    ticket::{PUBLIC_KEY_PATH, PublicKey},
+};
 use bytes::Bytes;
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,6 +73,8 @@ pub struct FakeCell {
     pub is_empty: bool,
     /// The format that the cell reports.
     pub format: Option<u8>,
+    /// `None` if the cell is too old for tickets.
+    pub public_key: Option<PublicKey>,
     /// Answers the calls of transfers; `None` if the cell does not know them.
     pub transfers: Option<fn(&Call) -> Bytes>,
 }
@@ -93,6 +98,7 @@ pub fn routes(cell: Shared) -> Router {
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))
         .route("/admin/v1/jobs", axum::routing::get(jobs))
         .route("/admin/v1/replica", get(replica))
+        .route(PUBLIC_KEY_PATH, post(public_key))
         .route("/admin/v1/claims/settle", post(settle))
         .route("/admin/v1/holdings", get(holdings))
         .route("/admin/v1/holdings/accounts", get(held_accounts))
@@ -115,6 +121,11 @@ async fn replica(State(cell): State<Shared>) -> Result<axum::Json<NodeReplica>, 
     let cell = cell.lock();
     let failure = if cell.is_old { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok(axum::Json(NodeReplica { format: cell.format.ok_or(failure)?, digests: BTreeMap::new() }))
+}
+
+async fn public_key(State(cell): State<Shared>) -> Result<axum::Json<PublicKey>, StatusCode> {
+    let cell = cell.lock();
+    cell.broken.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
 }
 
 async fn holdings(State(cell): State<Shared>) -> Result<axum::Json<HoldingsSum>, StatusCode> {

@@ -14,6 +14,7 @@
 //! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
 //! | `GET /admin/v1/holdings/configuration` | – | [`HeldConfiguration`] |
 //! | `PUT /admin/v1/fleet/notes` | a string | – |
+//! | `POST /admin/v1/public-key` | – | the 32 bytes of the cell's X25519 key, which the first call creates |
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |

@@ -6,6 +6,7 @@ mod pages;
 mod raw_room;
 mod sharing;
 mod spill;
+mod tickets;
 
 use super::Moves;
 use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node};
