@@ -171,6 +171,11 @@ pub enum MoveCommand {
         from: Box<Position>,
         page: Box<Page>,
     },
+    /// Skips to the first step of a new [series](bulkhead_moves::series), if the cell has this copy.
+    BeginSeries {
+        account: AccountId,
+        began: Epoch,
+    },
 }
 
 /// The region in the ARNs of an account's named keys, which policies and buckets have stored. Only an account that may leave its region has this row.

@@ -215,6 +215,10 @@ pub enum Call {
     ExportPages(crate::batch::ExportPages),
     Stage(crate::batch::Stage),
     ImportPages(crate::batch::ImportPages),
+    /// Begins a new [series](crate::series) if the cell has this copy. Returns [`Status`].
+    BeginSeries {
+        began: Epoch,
+    },
 }
 
 impl Call {
@@ -244,6 +248,7 @@ impl Call {
             | Self::ProvenOrder { .. }
             | Self::ProvenForget { .. }
             | Self::IsProvisional
+            | Self::BeginSeries { .. }
             | Self::Inspect { .. } => true,
             Self::Pin { .. }
             | Self::Forget { .. }

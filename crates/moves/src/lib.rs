@@ -19,6 +19,7 @@ mod pace;
 pub mod presence;
 pub mod replication;
 pub mod rescue;
+pub mod series;
 pub mod standby;
 mod state;
 pub mod ticket;

@@ -53,6 +53,15 @@ pub const ENDPOINT_UPLOADS_AWAITED: Duration = Duration::from_secs(10);
 pub const UPLOADS_HELD: Duration = Duration::from_secs(1);
 /// How long a mover works inside the fence before it asks the directory to let the source serve again.
 pub const FENCE_PATIENCE: Duration = Duration::from_millis(1_500);
+/// Pause between a worker's checks for the fence, and how long it waits for one.
+pub const FENCE_POLL_PAUSE: Duration = Duration::from_millis(2);
+pub const FENCE_AWAITED: Duration = ENDPOINT_UPLOADS_AWAITED.saturating_mul(2);
+/// The shortest interval between two rounds while a worker waits for the fence. A round that overlaps the fence lengthens the pause.
+pub const READY_ROUND_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// Pause before a worker retries a round.
+pub const ROUND_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The bits of a step number that count pages within a series. A job that uses them up is restarted. Frozen.
+pub const SERIES_STEP_BITS: u32 = 21;
 /// Cutover attempts before a move fails.
 pub const FENCES_MAX: u64 = 10;
 

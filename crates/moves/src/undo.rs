@@ -24,6 +24,8 @@ pub enum UndoCall {
     Import { began: Epoch, page: Bytes },
     /// Tells the fenced source that the target serves with the log at this position. The source then keeps its records for a move back.
     Keep { position: Bytes },
+    /// Returns whether a copy at this position has all records of the fenced source.
+    IsComplete { position: Bytes },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -173,6 +173,7 @@ impl Moves {
             Call::Forget { step } => encode(self.forget(account, step, None).await),
             Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),
             Call::ProvenForget { step, proof } => encode(self.forget(account, step, Some(proof)).await),
+            Call::BeginSeries { began } => encode(self.begin_series(account, began).await),
             Call::IsProvisional => encode(self.is_provisional(account).await),
             Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
             Call::Lag { position } => encode(self.lag(account, &position).await),

@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
 use bulkhead_cell_ops::{range::chunk_id, version_id};
 use bulkhead_model::{
-    AccessKeyId, AccountId,
+    AccessKeyId, AccountId, Epoch,
     api::control_plane::{Quota, UnsentChange},
 };
 use bulkhead_moves::{
@@ -51,6 +51,15 @@ impl Moves {
             return Ok(());
         }
         self.execute(Command::Move(MoveCommand::Pin { account, follower })).await
+    }
+
+    pub(super) async fn begin_series(&self, account: AccountId, began: Epoch) -> Result<Status, MoveError> {
+        // After this linearizable read, the node knows the current format of its group.
+        let status = self.status(account).await?;
+        if self.cell.index.replica().version() < format::V14 {
+            return Ok(status);
+        }
+        self.change(account, MoveCommand::BeginSeries { account, began }).await
     }
 
     pub(super) async fn lag(&self, account: AccountId, position: &[u8]) -> Result<Lag, MoveError> {

@@ -10,7 +10,7 @@ use crate::{
     residence::{KeyRegion, MoveCommand, NOT_SERVED, Position, Residence, Scan},
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{Order, Presence, call::Terms, discard::DiscardProof};
+use bulkhead_moves::{Order, Presence, call::Terms, discard::DiscardProof, series::Series};
 use bulkhead_replica::StoreError;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
@@ -30,6 +30,13 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
                 return Err(Refusal::ImportSkips { next: known.step + 1 }.into());
             }
             import::run(draft, account, (began, step), *page, true)?
+        }
+        MoveCommand::BeginSeries { account, began } => {
+            let known = residence(draft, account)?;
+            if known.presence == (Presence::Copy { began }) {
+                let step = Series::first_step(known.step, draft.time());
+                draft.put(keys::meta::residence(account), &Residence { step, ..known });
+            }
         }
         MoveCommand::Sweep => feeds::expire(draft)?,
         MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,

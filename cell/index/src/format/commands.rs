@@ -127,7 +127,9 @@ impl Record for Envelope {
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })
             | Command::Replica(_) => V13,
-            Command::Move(MoveCommand::ProvenOrder { .. } | MoveCommand::ProvenForget { .. }) => V14,
+            Command::Move(
+                MoveCommand::ProvenOrder { .. } | MoveCommand::ProvenForget { .. } | MoveCommand::BeginSeries { .. },
+            ) => V14,
             Command::Move(MoveCommand::ImportShared { page, .. } | MoveCommand::ImportOnto { page, .. }) => {
                 page.formats().fold(V14, u8::max)
             }

@@ -18,6 +18,7 @@ fn proofs_have_the_bytes_they_were_released_with() {
         ("Tombstone", forget(DiscardProof::Tombstone { epoch })),
         ("Verified", forget(DiscardProof::Verified { cell: "c1".parse().expect("a label"), epoch })),
         ("Released", forget(DiscardProof::Released)),
+        ("BeginSeries", MoveCommand::BeginSeries { account, began: epoch }),
     ] {
         let envelope =
             Envelope { time: Timestamp(3), request: None, routed: None, cause: None, command: Command::Move(command) };

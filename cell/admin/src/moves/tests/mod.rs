@@ -4,6 +4,7 @@ mod discards;
 mod objects;
 mod pages;
 mod raw_room;
+mod series;
 mod sharing;
 mod spill;
 mod tickets;

@@ -33,6 +33,9 @@ impl Moves {
             _ if !is_supported => encode::<()>(Err(MoveError::OlderNodes)),
             UndoCall::Export { position } => encode(self.export_undo(account, &position).await),
             UndoCall::Import { began, page } => encode(self.receive_undo(account, began, &page).await),
+            UndoCall::IsComplete { position } => {
+                encode(self.export_undo(account, &position).await.map(|next| next.is_last && next.page.is_none()))
+            }
             UndoCall::Keep { position } => encode(self.keep_undo(account, &position).await),
         }
     }
