@@ -202,10 +202,14 @@ impl AsyncWrite for Line {
             taken
         };
         let piece = Bytes::copy_from_slice(&bytes[..taken]);
-        if self.end == End::Caller
-            && let Some(captured) = self.wires.0.lock().captured.get_mut(&self.connection.port)
-        {
-            captured.push(piece.slice(..taken.min(CAPTURED_BYTES)));
+        if self.end == End::Caller {
+            let mut net = self.wires.0.lock();
+            if let Some(captured) = net.captured.get_mut(&self.connection.port) {
+                captured.push(piece.slice(..taken.min(CAPTURED_BYTES)));
+            }
+            if let Some(tap) = &net.tap {
+                tap(self.caller(), &piece);
+            }
         }
         self.send(&digest(&undated(&piece)), move |side| side.arrived.push_back(piece));
         Poll::Ready(Ok(taken))

@@ -42,6 +42,7 @@ mod workload;
 mod world;
 
 use coding::scenarios::Scenario;
+use fleet::runner::replay;
 use std::{
     collections::BTreeMap,
     process::{Child, Command, ExitCode, Stdio},
@@ -179,6 +180,16 @@ const CODING_CASES: [(&str, Case); 11] = [
     ("coding_works_with_transfers_and_lost_disks", fleet::runner::coding_works_with_transfers_and_lost_disks),
 ];
 
+const WORKER_CASES: [(&str, Case); 5] = [
+    ("workers_continue_without_the_control_plane", || replay(["1 0:workers-alone:0:0", "24 0:workers-alone:0:0"])),
+    ("workers_may_die_at_any_step", || {
+        replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
+    }),
+    ("workers_with_outdated_jobs_do_no_harm", || replay(["1 0:workers-stale:0:0"])),
+    ("workers_outside_the_allowed_regions_carry_no_data", || replay(["1 0:workers-residency:0:0"])),
+    ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),
+];
+
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
     let cases: [(&str, Case); 14] = [
@@ -217,7 +228,7 @@ fn cases(filters: &[&str]) -> Result<(), String> {
     ];
     let wanted = |name: &str| filters.iter().all(|filter| filter.starts_with('-') || name.contains(filter));
     let mut passed = 0;
-    for (name, case) in cases.into_iter().chain(CODING_CASES).filter(|(name, _)| wanted(name)) {
+    for (name, case) in cases.into_iter().chain(CODING_CASES).chain(WORKER_CASES).filter(|(name, _)| wanted(name)) {
         case().map_err(|what| format!("{name}: FAILED\n{what}"))?;
         println!("test {name} ... ok");
         passed += 1;

@@ -98,6 +98,9 @@ pub struct Message {
     pub of: Option<(Arc<Connection>, End)>,
 }
 
+/// Receives every write of a host to a connection that the host has opened.
+pub type Tap = Box<dyn Fn(HostId, &[u8]) + Send>;
+
 /// The state of the network.
 pub struct Net {
     pub now: u64,
@@ -126,6 +129,7 @@ pub struct Net {
     stuck: Vec<Message>,
     /// The start of every write that a caller has sent to one of these ports.
     pub captured: BTreeMap<u16, Vec<Bytes>>,
+    pub tap: Option<Tap>,
     pub trace: Trace,
 }
 
@@ -151,6 +155,7 @@ impl Wires {
             checkpoints: 0,
             stuck: Vec::new(),
             captured: BTreeMap::new(),
+            tap: None,
             trace,
         })))
     }

@@ -1,4 +1,4 @@
-//! Simulates a whole fleet from one seed: the real control plane, routers, cells and command line, under tenants, an operator and faults.
+//! Simulates a whole fleet from one seed: the real control plane, routers, workers, cells and command line, under tenants, an operator and faults.
 //!
 //! `docs/internals/simulation.md` describes the rules, and how to add a feature.
 
@@ -16,4 +16,5 @@ mod scenario;
 mod shape;
 mod synced;
 mod tenant;
+mod traffic;
 mod world;

@@ -8,7 +8,7 @@ use crate::{
 };
 use bulkhead_cell::node::SimulatedDisks;
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_control_plane::node::Simulated;
+use bulkhead_control_plane::{node::Simulated, worker};
 use bulkhead_replica::MemoryDisk;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -19,8 +19,9 @@ pub const ADMIN_PORT: u16 = 8_000;
 pub const ENDPOINT_PORT: u16 = 9_000;
 pub const REGIONS: [&str; 2] = ["east", "west"];
 pub const FLEET_KEY: [u8; 32] = [0x77; 32];
-/// One in each region. The control plane is outside both.
+/// One in each region.
 pub const ROUTERS: [HostId; 2] = [801, 802];
+pub const WORKERS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
 /// The run's temporary directory, under a name that is the same in every run.
 pub const ROOT: &str = "/proc/self/cwd";
 
@@ -56,6 +57,7 @@ pub fn write_files(shape: Shape) {
     }
     write("machine.token", TOKEN);
     write("admin.token", &TOKEN.to_uppercase());
+    write("worker.token", &format!("{TOKEN}-for-workers"));
     write("fleet.key", &hex::encode(FLEET_KEY));
 }
 
@@ -86,6 +88,7 @@ pub enum Program {
     Node(Box<NodeProgram>),
     ControlPlane(Box<bulkhead_control_plane::config::Config>, MemoryDisk, Arc<Provisioner>),
     Router(Box<bulkhead_router::config::Config>),
+    Worker(Box<worker::Config>),
 }
 
 type Started = Result<Box<dyn Any + Send>, String>;
@@ -96,6 +99,7 @@ impl Program {
         let members = shape.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
         let (api, apis, peer, data) = (admin(id), shape.apis(), address(PEER_PORT, id), data(id));
         let is_waived = !shape.is_single_cell();
+        let region = if shape.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
         let config = parse(&format!(
             "node = {id}
              az = 'az-{id}'
@@ -110,6 +114,7 @@ impl Program {
              blueprints = 'blueprints'
              restore_days = 7
              probe_seconds = 0
+             workers.region = '{region}'
              provision.local = {{ dir = 'cells', run = 'run', binaries = 'bin', port_base = 1, region = 'east' }}
              certification = {{ key_file = 'fleet.key', waived = {is_waived} }}"
         ));
@@ -124,6 +129,17 @@ impl Program {
              admin = '{admin}'
              control_plane = {apis:?}
              control_plane_token_file = 'machine.token'"
+        )))
+    }
+
+    pub fn worker(id: HostId, region: &str, shape: Shape) -> Self {
+        let (admin, apis) = (admin(id), shape.apis());
+        Self::Worker(parse(&format!(
+            "name = 'worker-{id}'
+             region = '{region}'
+             admin = '{admin}'
+             control_plane = {apis:?}
+             token_file = 'worker.token'"
         )))
     }
 
@@ -146,6 +162,7 @@ impl Program {
                     .map(erased)
                     .boxed()
             }
+            Self::Worker(config) => worker::Worker::start(*config, env, Metrics::detached()).map(erased).boxed(),
             Self::Router(config) => {
                 async move { erased(bulkhead_router::start(env, &config, Metrics::detached()).await) }.boxed()
             }
@@ -165,7 +182,7 @@ impl Program {
                 node.bays.crash(how);
             }
             (Self::ControlPlane(_, disk, _), Down::Power) => disk.crash(rng),
-            (Self::ControlPlane(..), Down::Kill) | (Self::Router(_), _) => {}
+            (Self::ControlPlane(..), Down::Kill) | (Self::Router(_) | Self::Worker(_), _) => {}
         }
     }
 }

@@ -227,7 +227,7 @@ pub fn coding_survives_replacements_by_the_operator() -> Result<(), String> {
     replay(["1 0:erasure-coding:0:0", "4 0:erasure-coding:0:0"])
 }
 
-fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
+pub fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
     let runs: Result<Vec<_>, _> =
         lines.into_iter().map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();
     all(&runs?).map(drop)

@@ -5,10 +5,11 @@ use super::{
     features::{self, Actor, Feature, Rule, endpoints},
     history::{DAY, Event, History, MINUTE, Outcome},
     plan::{ACCOUNTS, Step},
-    programs::{self, Program, ROUTERS},
+    programs::{self, Program, REGIONS, ROUTERS, WORKERS},
     provisioner::Provisioner,
     shape::Shape,
     tenant::Tenant,
+    traffic::Traffic,
     world::{Remote, World, elapsed},
 };
 use crate::net::Wires;
@@ -35,6 +36,7 @@ pub struct Fleet {
     pub env: Env,
     pub world: Remote,
     pub wires: Wires,
+    pub traffic: Traffic,
     pub provisioner: Arc<Provisioner>,
     pub tenants: OnceCell<Vec<Tenant>>,
     pub features: Vec<Box<dyn Feature>>,
@@ -58,6 +60,9 @@ impl Fleet {
             world.add(id, Program::control_plane(id, shape, Arc::clone(&provisioner)));
         }
         ROUTERS.into_iter().for_each(|id| world.add(id, Program::router(id, shape)));
+        for (region, workers) in REGIONS.into_iter().zip(WORKERS) {
+            workers.into_iter().for_each(|id| world.add(id, Program::worker(id, region, shape)));
+        }
         let rewriting = features::actions().iter().filter(|action| action.rewrites).map(|action| action.name).collect();
         Self {
             seed,
@@ -65,6 +70,7 @@ impl Fleet {
             env: world.clients.up.env.clone(),
             world: world.remote.clone(),
             wires: world.wires.clone(),
+            traffic: Traffic::of(&world.wires),
             provisioner,
             tenants: OnceCell::new(),
             features: if shape.is_single_cell() { features::of_single_cell() } else { features::all() },

@@ -39,6 +39,8 @@ pub struct Shape {
     pub inline_cap: Option<u64>,
     /// The cell was formed by a build with format 13, in which all nodes vote.
     pub is_old: bool,
+    /// The control plane is in the first region, and so may transfer data. Otherwise it is outside both.
+    pub has_built_in_worker: bool,
     has_packs: bool,
     has_coding: bool,
 }
@@ -64,6 +66,7 @@ impl Shape {
             voters: has(&[FIVE_VOTERS]).then_some(5).or(has(&[THREE_VOTERS, NEW_CELL]).then_some(3)),
             inline_cap: has(&[INLINE_CAP]).then_some(300),
             is_old: has(&[OLD_CELL]),
+            has_built_in_worker: seed % 4 == 3,
             has_packs: has(&["put-overlapping", "copy-range"]),
             has_coding: has(&[ERASURE_CODING]),
         }

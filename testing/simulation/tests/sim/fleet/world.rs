@@ -158,6 +158,8 @@ pub struct World {
     pub clients: Process,
     /// Groups of hosts that reach only each other and the clients.
     partitions: Vec<Vec<HostId>>,
+    /// Sets of links on which nothing passes in either direction.
+    cuts: Vec<Vec<(HostId, HostId)>>,
     rng: Rng,
     now: u64,
 }
@@ -168,7 +170,8 @@ impl World {
         let wires = Wires::new(Rng::from_seed(rng.u64()), Trace::new(shows_messages));
         let clients = Process::new(CLIENTS, 0, rng.u64(), &wires);
         drop(clients.up.door.set(clients.door()));
-        Self { wires, remote: Remote::default(), hosts: BTreeMap::new(), clients, partitions: Vec::new(), rng, now: 0 }
+        let (remote, hosts, partitions, cuts) = Default::default();
+        Self { wires, remote, hosts, clients, partitions, cuts, rng, now: 0 }
     }
 
     /// Simulates until `scenario` has finished on the clients' machine.
@@ -300,8 +303,21 @@ impl World {
         self.block();
     }
 
+    pub fn cut(&mut self, links: Vec<(HostId, HostId)>) {
+        self.cuts.push(links);
+        self.block();
+    }
+
+    pub fn reconnect(&mut self, links: &[(HostId, HostId)]) {
+        let at = self.cuts.iter().position(|other| other == links);
+        self.cuts.remove(at.expect("the links were cut"));
+        self.wires.heal();
+        self.block();
+    }
+
     fn block(&self) {
         let blocked = &mut self.wires.0.lock().blocked;
+        blocked.extend(self.cuts.iter().flatten().flat_map(|&(one, other)| [(one, other), (other, one)]));
         for group in &self.partitions {
             for outside in self.hosts.keys().filter(|id| !group.contains(id)) {
                 blocked.extend(group.iter().flat_map(|inside| [(*inside, *outside), (*outside, *inside)]));

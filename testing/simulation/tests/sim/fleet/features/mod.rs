@@ -35,6 +35,7 @@ mod root_keys;
 mod sharing;
 mod standbys;
 mod upgrades;
+mod workers;
 
 /// In the order in which they are set up, settled and checked.
 pub fn all() -> Vec<Box<dyn Feature>> {
@@ -67,6 +68,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<sharing::Sharing>::default(),
         Box::new(leaks::Leaks),
         Box::new(coding::Replacement),
+        Box::new(workers::Workers),
     ]
 }
 
@@ -197,6 +199,7 @@ pub enum Rule {
     Redundant,
     Placed,
     Coded,
+    Resident,
 }
 
 impl fmt::Display for Rule {
@@ -216,6 +219,7 @@ impl fmt::Display for Rule {
             Self::Redundant => "every chunk gets all its copies back without a restart",
             Self::Placed => "replacements and upgrades move no chunks or votes between surviving nodes",
             Self::Coded => "every large blob ends up as shards on separate disks, without copies",
+            Self::Resident => "an account's data passes only through its allowed regions",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

@@ -5,7 +5,7 @@ use crate::{
     fleet::{
         history::{DAY, MINUTE},
         plan::Step,
-        programs::{ROUTERS, region},
+        programs::{ROUTERS, WORKERS, region},
         scenario::Fleet,
     },
     host::Down,
@@ -52,7 +52,8 @@ impl Feature for Outages {
         }
         let (cell, shape) = (fleet.target(step).await, fleet.shape);
         let neighbours = fleet.provisioner.cells().into_iter().filter(|other| region(*other) == region(cell));
-        let whole_region = neighbours.flat_map(|cell| shape.nodes(cell)).chain([ROUTERS[region(cell)]]).collect();
+        let shared = WORKERS[region(cell)].into_iter().chain([ROUTERS[region(cell)]]);
+        let whole_region = neighbours.flat_map(|cell| shape.nodes(cell)).chain(shared).collect();
         let ms = step.pick("duration", &[100, 500, 2_000, 2_000, 6_000, NOTICED_MS]);
         let (extent, ms) =
             if step.is_aimed() { (2, 6_000) } else { (step.pick("what", &[0, 0, 1, 2, 2, 3, 4, 5]), ms) };
