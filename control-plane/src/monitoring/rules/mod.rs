@@ -13,6 +13,7 @@ mod processes;
 pub mod protection;
 mod queues;
 pub mod slo;
+mod workers;
 
 pub use cell_endpoints::of_endpoint;
 pub use cells::{mark_voters, of_cell, of_headroom, of_probes};
@@ -22,6 +23,7 @@ pub use nodes::{NodeAnswers, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
 pub use queues::of_queues;
+pub use workers::of_worker;
 
 use bulkhead_model::{
     api::health::{Kind, Severity},
