@@ -156,7 +156,7 @@ pub const ROUTING_JUMP_MAX: u64 = 1 << 53;
 /// and small enough for versions to be exact in JSON and in metrics until the year 2242.
 pub const GENERATION_VERSIONS: u64 = 1 << 20;
 
-/// Routing changes kept for the feed; a router further behind fetches the full table.
+/// Routing changes kept for the feed; a router further behind usually fetches the full table.
 pub const CHANGES_KEPT: u64 = 10_000;
 /// Changes in one answer of the feed.
 pub const CHANGES_PER_ANSWER: usize = 1_000;

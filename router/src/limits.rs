@@ -152,7 +152,7 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 pub const UNKNOWN_TIMEOUT: Duration = Duration::from_millis(300);
 /// Requests that may wait so at a time. Further ones are refused at once.
 pub const UNKNOWN_WAITING_MAX: usize = 64;
-/// How long a request is held after its cell said that it does not serve the account, and after how long the whole table is fetched for it.
+/// How long a request is held after its cell said that it does not serve the account, and after how long the table's digest is compared for it.
 pub const MOVED_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MOVED_REFETCH_AFTER: Duration = Duration::from_millis(250);
 
@@ -187,7 +187,7 @@ pub const ENDPOINT_DRAIN_SECONDS_MAX: u64 = 300;
 pub const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of reading the whole table: some 200 MB with a million accounts, five million buckets and two million keys.
 pub const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The whole table is fetched this often, whether or not anything changed.
+/// How often the table's digest is compared with the control plane's.
 pub const REFETCH_EVERY: Duration = Duration::from_secs(60);
 /// The pause after a failed call to the control plane is random, up to this. The bound doubles up to the second value.
 pub const SYNC_BACKOFF_FIRST: Duration = Duration::from_millis(100);

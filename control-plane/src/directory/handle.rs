@@ -115,6 +115,15 @@ impl Directory {
         self.replica.local_view()
     }
 
+    /// Runs a read of whole tables on another thread. With a million accounts it takes seconds, which would delay heartbeats.
+    pub async fn long_read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let outcome = self.env.tasks.blocking(read).await;
+        outcome.map_err(|error| StoreError::Store(format!("the read did not finish: {error}")))?
+    }
+
     /// A cell's record in this node's own state, which may be stale.
     pub fn local_cell(&self, cell: &CellId) -> Result<Option<Cell>, DirectoryError> {
         Ok(read::cell(&self.replica.local_view(), cell)?)

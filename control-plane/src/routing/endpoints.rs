@@ -7,6 +7,7 @@ use bulkhead_model::{
         control_plane::{Changes, DnsPage, DnsZone},
         endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
     },
+    routing::TableDigest,
 };
 
 pub const DNS: Endpoint<(), DnsPage> =
@@ -19,5 +20,9 @@ pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();
 pub const CHANGES: Endpoint<(), Changes> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
+        .machines()
+        .query(&[("after", "the version that the caller already has")]);
+pub const DIGEST: Endpoint<(), TableDigest> =
+    Endpoint::get("/v1/routing/digest", "Get the digest of the routing table and its latest changes.")
         .machines()
         .query(&[("after", "the version that the caller already has")]);

@@ -38,17 +38,21 @@ pub fn active_keys(view: &dyn Reader) -> Result<Vec<(AccessKeyId, AccountId)>, S
 
 /// Up to `max` routing changes after `version`, oldest first. `None` when some of them are no longer kept.
 pub fn changes(view: &dyn Reader, version: u64, max: usize) -> Result<Option<Vec<routing::Versioned>>, StoreError> {
-    let next = version.saturating_add(1);
-    let found = scan(view, keys::CHANGES, &keys::change(next), max, |key, value| {
-        let PublishedChange(change) = format::decode(value)?;
-        Ok(routing::Versioned { version: big_endian("change", key)?, change })
-    })?;
+    let (next, found) = (version.saturating_add(1), kept_changes(view, version, max)?);
     // After a recovery the version is ahead of the changes.
     let reaches_back = match found.first() {
         Some(first) => first.version == next,
         None => meta(view)?.routing_version <= version,
     };
     Ok(reaches_back.then_some(found))
+}
+
+/// Like [`changes`], but skips those that are no longer kept.
+pub fn kept_changes(view: &dyn Reader, version: u64, max: usize) -> Result<Vec<routing::Versioned>, StoreError> {
+    scan(view, keys::CHANGES, &keys::change(version.saturating_add(1)), max, |key, value| {
+        let PublishedChange(change) = format::decode(value)?;
+        Ok(routing::Versioned { version: big_endian("change", key)?, change })
+    })
 }
 
 /// Like [`crate::directory::read::accounts_after`], but only the ids.

@@ -18,6 +18,7 @@ use crate::{AccessKeyId, AccountId, Az, CellId, Epoch, NodeId};
 use packed::{Edits, Packed};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeMap, net::SocketAddr};
 
 /// The cell that serves an account. `epoch` grows with every move, so that a cell can recognise a router with an old table.
@@ -68,7 +69,34 @@ pub struct RoutingTable {
     pub keys: Packed<AccessKeyId, AccountId>,
 }
 
+/// Lets a router check its table, and bring it up to date, without fetching the control plane's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TableDigest {
+    pub version: u64,
+    /// The digest of the table's entries at that version, in hex.
+    pub digest: String,
+    /// The changes after the caller's version that are still kept. Some may be missing.
+    pub changes: Vec<Versioned>,
+}
+
+impl TableDigest {
+    /// The control plane's table, if the changes lead to it from `own`.
+    pub fn reproduce(self, own: &RoutingTable) -> Option<RoutingTable> {
+        let mut table = own.clone();
+        table.apply_all(self.changes);
+        table.version = self.version;
+        (table.digest() == self.digest).then_some(table)
+    }
+}
+
 impl RoutingTable {
+    /// A digest of all entries. The version is left out, because it jumps whenever the control plane restarts.
+    pub fn digest(&self) -> String {
+        let maps = [self.accounts.digest(), self.buckets.digest(), self.keys.digest()];
+        let cells = serde_json::to_vec(&self.cells).expect("cells have string keys and plain values");
+        hex::encode(Sha256::new_with_prefix(maps.concat()).chain_update(cells).finalize())
+    }
+
     /// Applies one change of the feed. Changes at or below the table's version are already in it and are skipped.
     pub fn apply(&mut self, change: Versioned) {
         self.apply_all([change]);

@@ -34,7 +34,7 @@ impl Held {
         loop {
             let held = router.env.clock.now().saturating_duration_since(self.since);
             let left = limits::MOVED_TIMEOUT.checked_sub(held).filter(|left| !left.is_zero()).ok_or(Fault::Moving)?;
-            // The feed usually brings the change. A whole table costs far more.
+            // The feed usually brings the change. Comparing digests finds one that the feed has missed.
             if held >= limits::MOVED_REFETCH_AFTER && !std::mem::replace(&mut self.has_asked, true) {
                 router.table.ask_for_refetch();
             }

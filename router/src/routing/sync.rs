@@ -1,5 +1,5 @@
-//! Keeps the routing table up to date: follows the change feed, and fetches the whole table regularly even if nothing has
-//! changed.
+//! Keeps the routing table up to date: follows the change feed, compares digests regularly, and fetches the whole table if
+//! they differ.
 //!
 //! While the control plane is down, the table in memory stays in use.
 
@@ -8,14 +8,15 @@ use crate::limits;
 use bulkhead_model::{
     RoutingTable,
     api::control_plane::{Changes, FEED_WAIT_SECONDS},
-    routing::{Malformed, binary},
+    routing::{Malformed, TableDigest, binary},
 };
 use bulkhead_service::{
     Env,
     client::{self, ClientError, Endpoints},
+    env::BlockingError,
     limits::ANSWER_BYTES_MAX,
 };
-use http::{Method, header};
+use http::{Method, StatusCode, header};
 use http_body_util::BodyExt as _;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -34,6 +35,8 @@ enum SyncError {
     Malformed(#[from] Malformed),
     #[error("ignoring the control plane: {0}")]
     Fleet(#[from] FleetError),
+    #[error("cannot compute the digest of the routing table: {0}")]
+    Digest(#[from] BlockingError),
 }
 
 /// What synchronisation needs.
@@ -78,13 +81,12 @@ impl Sync {
         }
     }
 
-    /// One call to the control plane: for the whole table if that is due, else for the next changes. Returns whether the
-    /// table is now current.
+    /// Checks the whole table if that is due, else waits for the next changes. Returns whether the table is now current.
     async fn step(&self, refetch_at: &mut Instant) -> Result<bool, SyncError> {
         self.fleet.may_follow()?;
         let now = self.env.clock.now();
         if now >= *refetch_at {
-            let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.fetch()).await;
+            let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.current()).await;
             let table = table.map_err(|_| ClientError::TimedOut(limits::TABLE_TIMEOUT))??;
             // Also if the table is refused: only the feed tells a restored control plane which version to go on from.
             *refetch_at = now + limits::REFETCH_EVERY;
@@ -93,6 +95,12 @@ impl Sync {
         }
         let path = format!("/v1/routing/changes?after={}", self.table.load().version);
         let feed = self.control_plane.json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
+        // Many held requests share one check.
+        let earliest = *refetch_at - (limits::REFETCH_EVERY - limits::MOVED_REFETCH_AFTER);
+        let asked = async {
+            tokio::time::sleep_until(earliest).await;
+            self.table.refetch_asked().await;
+        };
         tokio::select! {
             changes = feed => {
                 let changes: Changes = changes?;
@@ -103,10 +111,35 @@ impl Sync {
                 self.table.apply(changes.changes);
                 return Ok(!changes.reset);
             }
-            () = self.table.refetch_asked() => *refetch_at = now,
+            () = asked => *refetch_at = now,
             () = tokio::time::sleep_until(*refetch_at) => {}
         }
         Ok(false)
+    }
+
+    /// The control plane's table. Fetches it only if it cannot be reproduced from this one.
+    async fn current(&self) -> Result<RoutingTable, SyncError> {
+        let own = self.table.load();
+        if !own.is_empty()
+            && let Some(digest) = self.digest(own.version).await?
+            && let Some(table) = self.env.tasks.blocking(move || digest.reproduce(&own)).await?
+        {
+            return Ok(table);
+        }
+        self.fetch().await
+    }
+
+    /// `None` if the control plane runs a build without digests.
+    async fn digest(&self, after: u64) -> Result<Option<TableDigest>, SyncError> {
+        let path = format!("/v1/routing/digest?after={after}");
+        let (head, body) = match self.control_plane.open(&path, "application/json", limits::CONTROL_PLANE_TIMEOUT).await
+        {
+            Err(ClientError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+            answer => answer?.into_parts(),
+        };
+        self.fleet.check(&head.headers)?;
+        let text = client::whole(body, ANSWER_BYTES_MAX).await?;
+        serde_json::from_slice(&text).map(Some).map_err(|error| ClientError::Malformed(error.to_string()).into())
     }
 
     /// Fetches the whole table and decodes it as it arrives. Unchanged parts are shared with the current table. A control plane

@@ -45,7 +45,7 @@ pub struct Table {
     published: watch::Sender<u64>,
     /// Whether the last call to the control plane succeeded. If so, what is missing in the table does not exist.
     is_whole: AtomicBool,
-    /// Requests a full fetch before it is due.
+    /// Requests a check of the whole table before it is due.
     refetch: Notify,
     on_publish: OnPublish,
 }
@@ -130,7 +130,7 @@ impl Table {
         tokio::time::timeout(patience, wait).await.ok().flatten()
     }
 
-    /// Requests a full fetch.
+    /// Requests a comparison with the control plane's table, which is fetched if it differs.
     pub fn ask_for_refetch(&self) {
         self.refetch.notify_one();
     }

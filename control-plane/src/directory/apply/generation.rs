@@ -20,7 +20,7 @@ pub fn begin(set: &mut ChangeSet<'_>) -> Decision {
     };
     set.put_or_delete(keys::GENERATION_KEY.into(), Some(&generation));
     set.meta.routing_version = generation.first;
-    // No change leads from an earlier generation to this one, so every router fetches the whole table.
+    // No change leads from an earlier generation to this one, so every router checks its whole table.
     set.clear_changes()?;
     Ok(Done::Ok)
 }

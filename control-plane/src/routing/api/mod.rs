@@ -30,7 +30,7 @@ use bulkhead_model::{
         control_plane::{Changes, Process},
         endpoint::{CellRoutes, RouteLookup},
     },
-    routing::binary,
+    routing::{TableDigest, binary},
 };
 use bytes::Bytes;
 use http::{HeaderMap, header};
@@ -42,6 +42,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DNS, dns::list)
         .add(endpoints::DNS_ZONE, dns::zone)
         .add(endpoints::TABLE, table)
+        .add(endpoints::DIGEST, digest)
         .add(endpoints::CHANGES, changes)
         .add(endpoints::LOOKUP, look_up)
 }
@@ -53,8 +54,7 @@ pub async fn table(
 ) -> Result<Response, Failure> {
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
-    // Refreshed from a linearizable view: a stale node must not send a router an older table.
-    publisher.refresh(&cx.directory.view().await?)?;
+    publisher.confirm(&cx.directory).await?;
     let table = publisher.table();
     let accepts = |accepted: &http::HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if headers.get_all(header::ACCEPT).iter().any(accepts) {
@@ -79,7 +79,7 @@ async fn look_up(
 ) -> Reply<CellRoutes> {
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
-    publisher.refresh(&cx.directory.view().await?)?;
+    publisher.confirm(&cx.directory).await?;
     let since = cx.env.clock.machine().minus(PRESENCE_LOST);
     let routers = cx.expiries.heard().into_iter().filter_map(|(process, reported)| match process {
         Process::Router { admin } => (reported >= since).then_some(admin),
@@ -92,6 +92,16 @@ async fn look_up(
 #[serde(deny_unknown_fields)]
 pub struct After {
     after: u64,
+}
+
+async fn digest(
+    State(cx): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
+    Params(After { after }): Params<After>,
+) -> Reply<TableDigest> {
+    cx.relies_on_routing().await?;
+    publisher.begin_generation(&cx.directory).await?;
+    Ok(Json(publisher.digest(&cx.directory, after).await?))
 }
 
 pub async fn changes(

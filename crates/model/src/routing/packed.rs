@@ -16,13 +16,14 @@ use serde::{
     de::{MapAccess, Visitor},
     ser::SerializeMap as _,
 };
+use sha2::{Digest as _, Sha256};
 use std::{
     borrow::Borrow,
     collections::{BTreeMap, hash_map::RandomState},
     fmt,
     hash::BuildHasher as _,
     marker::PhantomData,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// Shards of a map. With five million entries a shard has about 40 KB, which is cheap to rewrite for one change.
@@ -60,6 +61,15 @@ impl<K, V> Packed<K, V> {
         self.len -= slot.as_ref().map_or(0, |shard| shard.len);
         self.len += shard.as_ref().map_or(0, |shard| shard.len);
         *slot = shard;
+    }
+
+    /// The SHA-256 of the shards' digests. Reads only the shards that are new since the last call on any copy.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        let mut digest = Sha256::new();
+        for shard in self.shards.iter().flatten() {
+            digest.update(shard.digest.get_or_init(|| Sha256::digest(&shard.bytes).into()));
+        }
+        digest.finalize().into()
     }
 
     /// The packed entries of a shard; `None` when it is empty.
@@ -180,6 +190,7 @@ struct Shard {
     /// For each slot in use: the offset of its entry.
     starts: Box<[u32]>,
     len: usize,
+    digest: OnceLock<[u8; 32]>,
 }
 
 impl Shard {
@@ -195,7 +206,7 @@ impl Shard {
             }
             (tags[at], starts[at]) = (tag, entry.start);
         }
-        Self { bytes: bytes.into_boxed_slice(), tags, starts, len }
+        Self { bytes: bytes.into_boxed_slice(), tags, starts, len, digest: OnceLock::new() }
     }
 
     fn find(&self, key: &[u8], hash: u64) -> Option<&[u8]> {
