@@ -65,6 +65,8 @@ pub const IDEMPOTENT_BYTES_MAX: usize = 16 << 10;
 pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 128;
 /// Cells that one setting may have its own values for, in waves and singly.
 pub const SETTING_TARGETS_MAX: u64 = 1_000;
+/// From this many cells on, processes wait for settings with long polls. These cost less, but notice a hung control plane node later.
+pub const LONG_POLL_CELLS: u64 = 50;
 /// Earlier values kept of a setting.
 pub const SETTING_HISTORY_KEPT: usize = 8;
 /// Time for which cells are watched before a rollout reaches the next one, in seconds: the default, the minimum and the maximum.
@@ -168,6 +170,8 @@ pub const FEED_CONFIRM: Duration = Duration::from_secs(2);
 /// How often the published table is refreshed from the directory. Commands proposed through this node refresh it at once.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Connections to the API. Each node, router and host keeps a few open.
+pub const API_CONNECTIONS_MAX: usize = 65_536;
 /// Bytes of a request body of the API.
 pub const BODY_BYTES_MAX: usize = 512 << 10;
 const _: () = assert!(CERTIFICATE_BYTES_MAX < BODY_BYTES_MAX);

@@ -14,7 +14,7 @@ use crate::{
     hosts::controller::KeepHosts,
     http::{access::Tokens, sessions::Sessions},
     limits::{
-        DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, SHUTDOWN_TIMEOUT,
+        API_CONNECTIONS_MAX, DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
     machine::DirectoryMachine,
@@ -170,7 +170,7 @@ impl Node {
         env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
         let routes =
             server::router(cx.clone(), publisher, tokens).merge(health::routes(with_gauges(metrics, cx), waits));
-        let api = http::serve(&env, config.api, Options::new("api").over(&wire), routes);
+        let api = http::serve(&env, config.api, api_options().over(&wire), routes);
         let api = api.await.map_err(refused(config.api))?;
         Ok(Self { env, replica, servers: enrolment.into_iter().chain([api, peer]).collect() })
     }
@@ -223,6 +223,14 @@ fn dispatcher(
     let node = config.workers.region.clone().unwrap_or_else(|| default.clone());
     let site = Site { node, default, is_local: provisioner.local().is_some() && config.workers.region.is_none() };
     Dispatcher::new(directory.clone(), cells.clone(), site, config.moves.bytes_per_second, env.clone())
+}
+
+fn api_options() -> Options {
+    Options {
+        connections_max: API_CONNECTIONS_MAX,
+        connections_per_source_max: API_CONNECTIONS_MAX,
+        ..Options::new("api")
+    }
 }
 
 /// The listener for machines that join, if the fleet has hosts.

@@ -52,14 +52,13 @@ impl Expiries {
 
     /// When each router and each other node of the control plane has last reported. Cells' nodes are asked instead.
     pub fn heard(&self) -> Vec<(Process, Timestamp)> {
-        let reports = self.reports.lock();
-        let others = reports.iter().filter(|(process, _)| !matches!(process, Process::Node { .. }));
-        others.map(|(process, report)| (process.clone(), report.at)).collect()
+        without_nodes(&self.reports.lock()).map(|(process, report)| (process.clone(), report.at)).collect()
     }
 
     /// Where routers serve S3. Those that have stopped reporting may be gone on purpose, and are left out. If none reports, the last one stands for all.
     pub fn routers(&self) -> Vec<SocketAddr> {
-        let all: Vec<_> = self.reports.lock().values().filter_map(|report| Some((report.at, report.s3?))).collect();
+        let all: Vec<_> =
+            without_nodes(&self.reports.lock()).filter_map(|(_, report)| Some((report.at, report.s3?))).collect();
         let last = all.iter().map(|(at, _)| *at).max().unwrap_or_default();
         let since = last.min(self.clock.machine().minus(PRESENCE_LOST));
         all.into_iter().filter(|(at, _)| *at >= since).map(|(_, s3)| s3).collect()
@@ -86,6 +85,11 @@ impl Expiries {
             now,
         )
     }
+}
+
+/// Skips the cells' nodes, which sort first and may number thousands.
+fn without_nodes(reports: &Reports) -> impl Iterator<Item = (&Process, &Report)> {
+    reports.range(Process::ControlPlane { node: bulkhead_model::NodeId(0) }..)
 }
 
 fn summary(reports: &Reports, have_some: &BTreeSet<&Process>, now: Timestamp) -> Option<TlsStatus> {

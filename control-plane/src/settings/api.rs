@@ -19,7 +19,7 @@ use crate::{
         extract::{self, Body, Params},
         routes::Routes,
     },
-    limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
+    limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN, LONG_POLL_CELLS},
     routing::publisher::Publisher,
 };
 use axum::{
@@ -32,6 +32,7 @@ use bulkhead_model::{
     settings::{self, KNOWN, Reader, Rule, SettingValue},
 };
 use bulkhead_replica::View;
+use bulkhead_service::limits::SETTINGS_WAIT;
 use http::StatusCode;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -151,19 +152,27 @@ fn one(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting
 pub struct Asked {
     known: u64,
     cell: Option<String>,
+    #[serde(default)]
+    wait: bool,
 }
 
 /// Reads this node's own state, which may be stale: callers reject versions older than the one they have.
 pub async fn for_machines(
     State(cx): State<Context>,
-    Params(Asked { known, cell }): Params<Asked>,
+    Extension(publisher): Extension<Arc<Publisher>>,
+    Params(Asked { known, cell, wait }): Params<Asked>,
 ) -> Reply<SettingsFor> {
     let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
+    if wait {
+        let stopping = cx.env.tasks.stopping();
+        stopping.run_until_cancelled(tokio::time::timeout(SETTINGS_WAIT, publisher.settings_changed(known))).await;
+    }
     let view = cx.directory.local_view();
+    let long_poll = read::meta(&view)?.cells >= LONG_POLL_CELLS;
     let version = read::generation(&view)?.published(read::settings_version(&view)?);
     // A recovery restores `cell.undo-days` only at its end. Until then, the directory's value could make a cell delete undo logs.
     if version == known || (cell.is_some() && read::is_on_hold(&view)?) {
-        return Ok(Json(SettingsFor { version, rules: None }));
+        return Ok(Json(SettingsFor { version, rules: None, long_poll }));
     }
     // Nodes also get the routers' settings, which apply to their cell endpoints.
     let is_read =
@@ -174,5 +183,5 @@ pub async fn for_machines(
         None => rules::of_fleet(&record.said, record.rollout.as_ref()),
     };
     let rules = records.map(|(name, record)| (name, rule(&record))).collect();
-    Ok(Json(SettingsFor { version, rules: Some(rules) }))
+    Ok(Json(SettingsFor { version, rules: Some(rules), long_poll }))
 }

@@ -16,4 +16,5 @@ pub const FOR_MACHINES: Endpoint<(), SettingsFor> =
     Endpoint::get("/v1/settings/for", "Get the settings for a router or a cell's nodes.").machines().query(&[
         ("known", "the version that the caller already has; the response omits the rules if it is current"),
         ("cell", "the caller's cell; routers omit it"),
+        ("wait", "true to wait up to 20 seconds for a change"),
     ]);

@@ -104,6 +104,8 @@ pub const SETTINGS_FULL_POLL_EVERY: u64 = 30;
 /// How often settings are polled, and how long one poll may take.
 pub const SETTINGS_POLL: Duration = Duration::from_secs(2);
 pub const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the control plane holds a long poll for settings.
+pub const SETTINGS_WAIT: Duration = Duration::from_secs(20);
 /// The pause between two looks at whether a process is ready, for systemd.
 pub const READINESS_POLL: Duration = Duration::from_millis(200);
 

@@ -9,12 +9,12 @@ use super::{
 };
 use crate::{
     context::{Context, controller::Controller, watch::Watch},
-    directory::{Directory, DirectoryError, command::Command, read, record::Cell},
+    directory::{Directory, DirectoryError, command::Command},
     limits::RECONCILE_INTERVAL,
 };
-use bulkhead_model::{CellId, Timestamp};
+use bulkhead_model::Timestamp;
 use bulkhead_service::jobs::Job;
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 /// The controller of settings.
 pub struct RollOutSettings(pub Context);
@@ -41,7 +41,7 @@ pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Resul
     if under_way.is_empty() {
         return Ok(());
     }
-    let cells: HashMap<CellId, Cell> = read::cells(&view)?.into_iter().collect();
+    let cells = directory.local_cells()?;
     for (setting, seen, rollout) in under_way {
         let next = next(&rollout, now, |id| look(cells.get(id), id, watch));
         let Some(command) = command(&setting, seen, next) else { continue };

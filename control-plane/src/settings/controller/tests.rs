@@ -180,3 +180,15 @@ async fn a_router_is_told_what_each_cell_has_with_the_shares_of_its_accounts() {
     let (status, _) = world.call_as(Some(MACHINE), Method::PUT, COMPACTION, Some(json!({ "value": "eager" }))).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "a machine changes nothing");
 }
+
+#[tokio::test]
+async fn a_long_poll_waits_for_the_next_change() {
+    let world = World::start().await;
+    let known = handed(&world, Some("c1"), 0).await.version;
+    let path = format!("/v1/settings/for?known={known}&cell=c1&wait=true");
+    let mut poll = std::pin::pin!(world.call_as(Some(MACHINE), Method::GET, &path, None));
+    assert!(futures::FutureExt::now_or_never(&mut poll).is_none(), "nothing has changed");
+    put(&world, COMPACTION, json!({ "value": "eager", "bake_seconds": 0 })).await;
+    let woken = tokio::time::timeout(bulkhead_service::limits::SETTINGS_WAIT / 2, poll).await;
+    assert_eq!(woken.expect("the change ends the wait").1["rules"]["cell.compaction"]["fleet"]["value"], "eager");
+}

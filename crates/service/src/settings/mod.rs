@@ -8,7 +8,7 @@ mod saved;
 use crate::{
     Env,
     client::{ClientError, Endpoints},
-    limits::{SETTINGS_FULL_POLL_EVERY, SETTINGS_POLL, SETTINGS_TIMEOUT},
+    limits::{SETTINGS_FULL_POLL_EVERY, SETTINGS_POLL, SETTINGS_TIMEOUT, SETTINGS_WAIT},
 };
 use arc_swap::ArcSwap;
 use bulkhead_model::{
@@ -23,7 +23,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -59,6 +59,8 @@ struct Shared {
     /// The kind of this process, and its cell.
     reader: Option<(Reader, Option<CellId>)>,
     polls: AtomicU64,
+    /// Whether the last poll succeeded and asked for a long poll.
+    long_poll: AtomicBool,
     /// The published gauges: percentages by setting and variant.
     shown: Mutex<BTreeMap<(&'static str, String), u64>>,
 }
@@ -115,8 +117,13 @@ impl Live {
         // After its upgrade, the control plane may send this process more settings under the same version.
         let polls = self.0.polls.fetch_add(1, Ordering::Relaxed) + 1;
         let known = if polls.is_multiple_of(SETTINGS_FULL_POLL_EVERY) { 0 } else { self.version() };
-        let path = format!("/v1/settings/for?known={known}{cell}");
-        let answer: SettingsFor = control_plane.json(Method::GET, &path, None::<&()>, SETTINGS_TIMEOUT).await?;
+        // A control plane of an older build refuses `wait`, so the poll after a failure is an ordinary one.
+        let waits = self.0.long_poll.swap(false, Ordering::Relaxed);
+        let (wait, timeout) =
+            if waits { ("&wait=true", SETTINGS_WAIT + SETTINGS_TIMEOUT) } else { ("", SETTINGS_TIMEOUT) };
+        let path = format!("/v1/settings/for?known={known}{cell}{wait}");
+        let answer: SettingsFor = control_plane.json(Method::GET, &path, None::<&()>, timeout).await?;
+        self.0.long_poll.store(answer.long_poll, Ordering::Relaxed);
         let Some(rules) = answer.rules else { return Ok(false) };
         Ok(self.take(Settings { version: answer.version, rules })?)
     }

@@ -74,7 +74,7 @@ async fn a_process_holds_its_last_good_settings_on_disk_and_starts_with_them() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let below = dir.path().join("not/there/yet");
     assert_eq!(Live::open(&below, None).version(), 0, "nothing was saved");
-    let answer = |of: Settings| SettingsFor { version: of.version, rules: Some(of.rules) };
+    let answer = |of: Settings| SettingsFor { version: of.version, rules: Some(of.rules), long_poll: false };
     let (live, question, is_well) = asked(&below, answer(retries(7, 3))).await;
     assert_eq!((question.as_str(), is_well), ("/v1/settings/for?known=0&cell=c1", true));
     assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (7, 3));
@@ -91,7 +91,11 @@ async fn settings_that_are_added_under_the_same_version_arrive() {
     let (env, live) = (Env::for_tests(1), Live::default());
     live.take(Settings { version: 7, ..Settings::default() }).expect("valid");
     let handler = async |uri: Uri| {
-        Json(SettingsFor { version: 7, rules: (uri.query() != Some("known=7")).then(|| retries(7, 3).rules) })
+        Json(SettingsFor {
+            version: 7,
+            rules: (uri.query() != Some("known=7")).then(|| retries(7, 3).rules),
+            long_poll: false,
+        })
     };
     let routes = Router::new().route("/v1/settings/for", get(handler));
     let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
@@ -114,5 +118,20 @@ fn what_was_saved_is_whole_or_the_one_before_it_and_its_format_is_frozen() {
         std::fs::write(dir.path().join("settings.json"), nonsense).expect("writable");
         let live = Live::open(dir.path(), None);
         assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (0, 10), "{nonsense}: the defaults");
+    }
+}
+
+#[tokio::test]
+async fn a_long_poll_is_sent_only_on_request_and_not_repeated_after_a_refusal() {
+    let (env, live) = (Env::for_tests(1), Live::default());
+    let handler = async |uri: Uri| match uri.query() {
+        Some("known=0&wait=true") => Err(http::StatusCode::BAD_REQUEST),
+        Some(_) | None => Ok(Json(SettingsFor { version: 0, rules: None, long_poll: true })),
+    };
+    let routes = Router::new().route("/v1/settings/for", get(handler));
+    let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
+    let control_plane = Endpoints::new(Client::new(None, None), &[running.address]);
+    for is_long in [false, true, false] {
+        assert_eq!(live.step(&control_plane, &env).await.is_err(), is_long);
     }
 }

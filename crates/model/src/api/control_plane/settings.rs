@@ -119,4 +119,7 @@ pub struct SettingsFor {
     pub version: u64,
     /// `None` when the caller already has this version.
     pub rules: Option<BTreeMap<String, Rule>>,
+    /// Whether the caller should send `wait=true` with its next request. Set in large fleets.
+    #[serde(default)]
+    pub long_poll: bool,
 }
