@@ -218,8 +218,8 @@ pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 pub const LEAD_LOOK: Duration = Duration::from_millis(250);
 /// How long a controller is shown as failing after one of its workers has failed.
 pub const WORKER_FAILURE_SHOWN: Duration = Duration::from_secs(5);
-/// Unsettled items read at a time.
-pub const RECONCILE_BATCH: usize = 64;
+/// Cells that one round visits, on average, although nothing has changed for them.
+pub const STEADY_CELLS_PER_ROUND: usize = 32;
 
 /// A new node becomes a voter once it is at most this many entries behind the leader. Further behind, it would slow every commit after the loss of another
 /// node.

@@ -317,9 +317,9 @@ fn start_jobs(
     }
 
     let inspections = Arc::new(Semaphore::new(cx.moves.at_once));
-    cx.control(SettleAccounts(cx.clone()));
-    cx.control(Purger::new(directory.clone(), cells.clone(), env.clone()));
-    cx.control(SettleClaims::new(cx.clone()));
+    cx.control_cells(SettleAccounts(cx.clone()));
+    cx.control_cells(Purger::new(directory.clone(), cells.clone(), env.clone()));
+    cx.control_cells(SettleClaims::new(cx.clone()));
     cx.control(headroom);
     cx.control(RollOutSettings(cx.clone()));
     cx.control(Roller::new(cx.clone()));
@@ -329,7 +329,7 @@ fn start_jobs(
     cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
     cx.control_pool(Replicators);
-    cx.control(TellCells::new(cx.clone()));
+    cx.control_cells(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));
@@ -337,7 +337,7 @@ fn start_jobs(
     if let Some(hosts) = provisioner.hosts() {
         cx.control(KeepHosts { cx: cx.clone(), hosts: Arc::clone(hosts) });
     }
-    cx.control(CellKeeper::new(directory, cells, provisioner, certifier, env));
+    cx.control_cells(CellKeeper::new(directory, cells, provisioner, certifier, env));
 }
 
 fn waits(replica: Replica) -> health::Waits {

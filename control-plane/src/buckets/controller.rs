@@ -4,7 +4,10 @@
 
 use crate::{
     cell_client::{CellError, Cells},
-    context::{Context, controller::Controller},
+    context::{
+        Context,
+        rounds::{PerCell, Round},
+    },
     directory::{
         Directory, DirectoryError,
         command::Command,
@@ -12,16 +15,13 @@ use crate::{
         read,
         record::{Account, Bucket},
     },
-    limits::{CLAIM_PENDING, RECONCILE_BATCH, RECONCILE_INTERVAL},
+    limits::CLAIM_PENDING,
 };
-use bulkhead_model::{
-    Timestamp,
-    api::cell::{ClaimSettled, SettleClaim},
-};
-use bulkhead_service::jobs::Job;
-use std::{collections::BTreeSet, time::Duration};
+use bulkhead_model::api::cell::{ClaimSettled, SettleClaim};
+use futures::FutureExt as _;
+use std::collections::BTreeMap;
 
-/// The controller of bucket names. The first pass of a term settles all pending claims, and later ones those that are due.
+/// The controller of bucket names. The first round of a term settles all pending claims, and later ones those that are due.
 pub struct SettleClaims {
     cx: Context,
     is_first: bool,
@@ -29,52 +29,47 @@ pub struct SettleClaims {
 
 impl SettleClaims {
     pub fn new(cx: Context) -> Self {
-        Self { cx, is_first: true }
+        Self { cx, is_first: false }
     }
 }
 
-impl Job for SettleClaims {
+impl PerCell for SettleClaims {
     const NAME: &'static str = "bucket names";
-    type Error = DirectoryError;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
+    fn round(&mut self) -> Result<Round, DirectoryError> {
         let now = self.cx.env.clock.wall();
         let before = if std::mem::take(&mut self.is_first) { now } else { now.minus(CLAIM_PENDING) };
-        pass(&self.cx.directory, &self.cx.cells, before).await.map(|()| RECONCILE_INTERVAL)
+        let (things, view) = (self.cx.directory.local_unsettled()?, self.cx.directory.local_view());
+        let mut due = BTreeMap::<_, Vec<_>>::new();
+        for thing in things {
+            if let Unsettled::Bucket(name) = thing
+                && let Some(bucket) =
+                    read::bucket(&view, &name)?.filter(|bucket| !bucket.committed && bucket.claimed <= before)
+                && let Some(owner) = read::account(&view, bucket.account)?
+            {
+                due.entry(owner.cell).or_default().push((name, bucket));
+            }
+        }
+        Ok(due.into_iter().map(|(cell, claims)| (cell, settle_all(self.cx.clone(), claims).boxed())).collect())
     }
-}
 
-impl Controller for SettleClaims {
     fn begin_term(&mut self) {
         self.is_first = true;
     }
 }
 
-/// Settles every pending claim made at or before `before`. Failures are left for the next pass, as are all further claims of a cell that does not answer.
-pub async fn pass(directory: &Directory, cells: &Cells, before: Timestamp) -> Result<(), DirectoryError> {
-    let (mut after, mut silent) = (Vec::new(), BTreeSet::new());
-    loop {
-        let view = directory.view().await?;
-        let batch = read::unsettled(&view, &after, RECONCILE_BATCH)?;
-        let Some(last) = batch.last() else { return Ok(()) };
-        after = last.encode();
-        let mut due = Vec::new();
-        for thing in batch {
-            let Unsettled::Bucket(name) = thing else { continue };
-            let bucket = read::bucket(&view, &name)?.filter(|bucket| !bucket.committed && bucket.claimed <= before);
-            due.extend(bucket.map(|bucket| (name, bucket)));
-        }
-        drop(view);
-        for (name, bucket) in due {
-            let owner = read::account(&directory.local_view(), bucket.account)?;
-            // The owner exists: an account is forgotten only when it holds no name. A view without it is stale, and the next pass will have it.
-            let Some(owner) = owner.filter(|owner| !silent.contains(&owner.cell)) else { continue };
-            if let Err(error) = settle(directory, cells, &owner, name.clone(), bucket).await {
-                tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
-                silent.extend(error.silent_cell().cloned());
+/// Settles the claims of one cell. Failures are left for a later round, as are all further claims if the cell does not answer.
+async fn settle_all(cx: Context, claims: Vec<(String, Bucket)>) -> Result<(), DirectoryError> {
+    for (name, bucket) in claims {
+        let Some(owner) = read::account(&cx.directory.local_view(), bucket.account)? else { continue };
+        if let Err(error) = settle(&cx.directory, &cx.cells, &owner, name.clone(), bucket).await {
+            tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
+            if error.silent_cell().is_some() {
+                break;
             }
         }
     }
+    Ok(())
 }
 
 async fn settle(

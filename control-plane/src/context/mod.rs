@@ -9,11 +9,14 @@ pub mod health;
 pub mod observation;
 pub mod outage;
 pub mod progress;
+pub mod rounds;
 pub mod trust;
 pub mod watch;
 pub mod workers;
 
-use crate::{cell_client::Cells, certification::Certifier, directory::Directory, dispatch::Dispatcher, provision::Provisioner};
+use crate::{
+    cell_client::Cells, certification::Certifier, directory::Directory, dispatch::Dispatcher, provision::Provisioner,
+};
 use bulkhead_model::NodeId;
 use bulkhead_service::{Env, jobs::Runner};
 use config::{HeadroomConfig, MovesConfig};

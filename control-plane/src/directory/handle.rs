@@ -39,6 +39,7 @@ pub struct Directory {
     changed: Arc<Notify>,
     pub(super) listeners: Arc<Listeners>,
     cells: Arc<Mutex<Cached<CellId, Cell>>>,
+    unsettled: Arc<Mutex<Cached<keys::Unsettled, ()>>>,
 }
 
 impl Directory {
@@ -51,7 +52,9 @@ impl Directory {
             |key| read::text_id("cell", key),
             |value| Ok(Some(format::decode(value)?)),
         );
-        Self { replica, env, changed: Arc::default(), listeners, cells: Arc::new(Mutex::new(cells)) }
+        let unsettled = Cached::new(Tracker::new(keys::UNSETTLED, ""), read::unsettled_key, |_| Ok(Some(())));
+        let (cells, unsettled) = (Arc::new(Mutex::new(cells)), Arc::new(Mutex::new(unsettled)));
+        Self { replica, env, changed: Arc::default(), listeners, cells, unsettled }
     }
 
     /// Waits up to [`VERSION_TIMEOUT`] until all nodes of the control plane can read format `version`; false when they cannot.
@@ -132,6 +135,11 @@ impl Directory {
     /// All cells in this node's own state. Decodes only the records that have changed since the last call.
     pub fn local_cells(&self) -> Result<Arc<BTreeMap<CellId, Cell>>, StoreError> {
         self.cells.lock().get(self)
+    }
+
+    /// The unsettled items in this node's own state. Unlike a scan, this does not step over the items that were settled recently.
+    pub fn local_unsettled(&self) -> Result<Vec<keys::Unsettled>, StoreError> {
+        Ok(self.unsettled.lock().get(self)?.keys().cloned().collect())
     }
 
     /// Watches an account's record, deletion, move, copies, failovers, backups, restores and tombstones. Also watches the nodes, state and

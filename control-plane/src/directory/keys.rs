@@ -252,7 +252,7 @@ pub fn apart(group: &str, cell: &CellId) -> Vec<u8> {
 }
 
 /// An item that a controller must still bring to a settled state.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unsettled {
     /// Being created or deleted.
     Account(AccountId),

@@ -343,8 +343,8 @@ async fn quota_suspension_and_disabled_keys_reach_the_cell_and_what_it_missed_is
     let (status, answer) = call(Method::PUT, "/quota", Some(json!({ "objects": 5 }))).await;
     assert_eq!((status, &answer["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("outcome_unknown")));
     world.cell.lock().broken = None;
-    let now = world.cx.env.clock.wall();
-    crate::accounts::controller::pass(&world.cx.directory, &world.cx.cells, now).await.expect("readable");
+    let mut accounts = crate::accounts::controller::SettleAccounts(world.cx.clone());
+    crate::context::rounds::run_once(&mut accounts).await.expect("readable");
     assert_eq!((in_cell().quota.objects, in_cell().quota.bytes, in_cell().suspended), (Some(5), None, false));
     assert_eq!(call(Method::GET, "", None).await.1["limits_in_force"], true);
     assert_eq!(call(Method::POST, "/purge", None).await.0, StatusCode::ACCEPTED);

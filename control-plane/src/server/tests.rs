@@ -252,7 +252,8 @@ async fn a_cell_that_refuses_leaves_no_account_and_one_that_may_have_acted_leave
     assert_eq!((status, code(&refused)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
     let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
     assert_eq!(listed[0]["state"], Value::from("deleting"));
-    let settle = crate::accounts::controller::pass(&world.cx.directory, &world.cx.cells, world.cx.env.clock.wall());
+    let mut accounts = crate::accounts::controller::SettleAccounts(world.cx.clone());
+    let settle = crate::context::rounds::run_once(&mut accounts);
     world.cell.lock().broken = None;
     settle.await.expect("readable");
     assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));

@@ -104,7 +104,9 @@ mod tests {
     /// One pass of a control plane that has just started.
     async fn purge_pass(world: &World) {
         let (directory, cells) = (world.cx.directory.clone(), world.cx.cells.clone());
-        Purger::new(directory, cells, world.cx.env.clone()).pass().await.expect("readable");
+        crate::context::rounds::run_once(&mut Purger::new(directory, cells, world.cx.env.clone()))
+            .await
+            .expect("readable");
     }
 
     #[tokio::test]

@@ -9,52 +9,51 @@ mod tests;
 use super::plan::deliver::{deliver, home};
 use crate::{
     cell_client::{CellError, Cells},
-    context::{Context, controller::Controller},
+    context::{
+        Context,
+        rounds::{PerCell, Round},
+    },
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::KeyState},
-    limits::{CREATION_GRACE, RECONCILE_BATCH, RECONCILE_INTERVAL},
+    limits::CREATION_GRACE,
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp, api::control_plane::AccountState};
-use bulkhead_service::jobs::Job;
-use std::{collections::BTreeSet, time::Duration};
+use futures::FutureExt as _;
+use std::collections::BTreeMap;
 
 /// The controller of accounts and their keys.
 pub struct SettleAccounts(pub Context);
 
-impl Job for SettleAccounts {
+impl PerCell for SettleAccounts {
     const NAME: &'static str = "accounts";
-    type Error = DirectoryError;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let cx = &self.0;
-        pass(&cx.directory, &cx.cells, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
+    fn round(&mut self) -> Result<Round, DirectoryError> {
+        let (things, view) = (self.0.directory.local_unsettled()?, self.0.directory.local_view());
+        let mut due = BTreeMap::<_, Vec<_>>::new();
+        for thing in things {
+            if let Some(cell) = home(&view, &thing)? {
+                due.entry(cell).or_default().push(thing);
+            }
+        }
+        Ok(due.into_iter().map(|(cell, things)| (cell, settle(self.0.clone(), things).map(Ok).boxed())).collect())
     }
 }
 
-impl Controller for SettleAccounts {}
-
-/// Works on every unsettled account and key once. Failures are left for the next pass. If a cell does not answer, its other items are skipped: waiting for
-/// it again would delay those of other cells.
-pub async fn pass(directory: &Directory, cells: &Cells, now: Timestamp) -> Result<(), DirectoryError> {
-    let (mut after, mut silent) = (Vec::new(), BTreeSet::new());
-    loop {
-        let batch = read::unsettled(&directory.view().await?, &after, RECONCILE_BATCH)?;
-        let Some(last) = batch.last() else { return Ok(()) };
-        after = last.encode();
-        for thing in batch {
-            if !silent.is_empty() && home(&directory.local_view(), &thing)?.is_some_and(|cell| silent.contains(&cell)) {
-                continue;
+/// Works on the unsettled accounts and keys of one cell. Failures are left for the next round, as are all further items if the cell does not answer.
+async fn settle(cx: Context, things: Vec<Unsettled>) {
+    let (directory, cells, now) = (&cx.directory, &cx.cells, cx.env.clock.wall());
+    for thing in things {
+        let settled = match &thing {
+            Unsettled::Account(account) => settle_account(directory, cells, *account, now).await,
+            Unsettled::Key(key) => settle_key(directory, cells, key, now).await,
+            Unsettled::Limits(account) | Unsettled::Settings(account) => {
+                deliver(directory, cells, *account, None).await
             }
-            let settled = match &thing {
-                Unsettled::Account(account) => settle_account(directory, cells, *account, now).await,
-                Unsettled::Key(key) => settle_key(directory, cells, key, now).await,
-                Unsettled::Limits(account) | Unsettled::Settings(account) => {
-                    deliver(directory, cells, *account, None).await
-                }
-                Unsettled::Bucket(_) => Ok(()),
-            };
-            if let Err(error) = settled {
-                tracing::warn!(?thing, %error, "failed to finish a pending change; will retry");
-                silent.extend(error.silent_cell().cloned());
+            Unsettled::Bucket(_) => Ok(()),
+        };
+        if let Err(error) = settled {
+            tracing::warn!(?thing, %error, "failed to finish a pending change; will retry");
+            if error.silent_cell().is_some() {
+                return;
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Tests that the controllers finish what a crash leaves behind: one test for each point at which a process may die.
 
 use crate::{
-    buckets,
+    buckets::controller::SettleClaims,
+    context::rounds::run_once,
     directory::{
         command::{Command, CreateAccount},
         keys::Unsettled,
@@ -42,12 +43,11 @@ async fn active_account(world: &World) {
 }
 
 async fn settle_accounts(world: &World) {
-    super::pass(&world.cx.directory, &world.cx.cells, world.cx.env.clock.wall()).await.expect("readable");
+    run_once(&mut super::SettleAccounts(world.cx.clone())).await.expect("readable");
 }
 
 async fn settle_claims(world: &World) {
-    let before = world.cx.env.clock.wall().minus(CLAIM_PENDING);
-    buckets::controller::pass(&world.cx.directory, &world.cx.cells, before).await.expect("readable");
+    run_once(&mut SettleClaims::new(world.cx.clone())).await.expect("readable");
 }
 
 fn state(world: &World) -> Option<AccountState> {

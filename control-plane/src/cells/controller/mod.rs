@@ -16,7 +16,11 @@ use super::rules::{
 use crate::{
     cell_client::{CellError, Cells},
     certification::{Certifier, gate},
-    context::{Context, controller::Controller, observation::NodesSeen},
+    context::{
+        Context,
+        observation::NodesSeen,
+        rounds::{PerCell, Round},
+    },
     directory::{
         Directory, DirectoryError,
         command::{Command, Refusal},
@@ -24,7 +28,7 @@ use crate::{
         record::Cell,
         rules::cell,
     },
-    limits::RECONCILE_INTERVAL,
+    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
     provision::{
         ProvisionError, Provisioner,
         certifications::Attempt,
@@ -36,16 +40,17 @@ use bulkhead_model::{
     CellId, Timestamp,
     api::{
         cell::{Form, HeldAccount, Member},
-        control_plane::{CellNode, CellState, Replacement},
+        control_plane::{CellNode, CellState},
     },
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use http::StatusCode;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    sync::Arc,
     time::Duration,
 };
 
@@ -61,6 +66,7 @@ pub(super) enum StepError {
 }
 
 /// The controller of cells.
+#[derive(Clone)]
 pub struct CellKeeper {
     pub(super) directory: Directory,
     pub(super) cells: Cells,
@@ -69,26 +75,34 @@ pub struct CellKeeper {
     pub(super) env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
     started: Timestamp,
-    troubles: Mutex<Troubles>,
+    troubles: Arc<Mutex<Troubles>>,
     /// Hashes of the blueprints that are known to be stored both in the directory and on this machine, by cell.
-    kept: Mutex<BTreeMap<CellId, String>>,
+    kept: Arc<Mutex<BTreeMap<CellId, String>>>,
+    /// Held while nodes are planned: two cells must not get the same ports or hosts.
+    planning: Arc<tokio::sync::Mutex<()>>,
+    rounds: usize,
 }
 
-impl Job for CellKeeper {
+impl PerCell for CellKeeper {
     const NAME: &'static str = "cells";
-    type Error = DirectoryError;
+    const RUNS_ON_HOLD: bool = true;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let passed = self.pass().await;
+    fn round(&mut self) -> Result<Round, DirectoryError> {
         if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
             tracing::warn!(%error, "failed to restart a local router");
         }
-        passed.map(|()| RECONCILE_INTERVAL)
+        let (cells, is_on_hold) = (self.directory.local_cells()?, read::is_on_hold(&self.directory.local_view())?);
+        let (keeper, busy) = (Arc::new(self.clone()), self.certifying(&cells));
+        self.rounds = self.rounds.wrapping_add(1);
+        // While a recovery waits for cells, those in service are kept running, and none is stamped or removed.
+        let due =
+            in_round(&cells, self.rounds).filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state));
+        let steps = due.map(|(id, cell)| {
+            let busy = busy.clone().filter(|other| other != id);
+            (id.clone(), Arc::clone(&keeper).advance(id.clone(), cell.clone(), busy).map(Ok).boxed())
+        });
+        Ok(steps.collect())
     }
-}
-
-impl Controller for CellKeeper {
-    const RUNS_ON_HOLD: bool = true;
 
     fn begin_term(&mut self) {
         self.started = self.env.clock.wall();
@@ -98,37 +112,23 @@ impl Controller for CellKeeper {
 impl CellKeeper {
     pub fn new(directory: Directory, cells: Cells, provisioner: Provisioner, certifier: Certifier, env: Env) -> Self {
         let started = env.clock.wall();
-        let (troubles, kept) = (Mutex::default(), Mutex::default());
-        Self { directory, cells, provisioner, certifier, env, started, troubles, kept }
+        let (troubles, kept, planning) = Default::default();
+        Self { directory, cells, provisioner, certifier, env, started, troubles, kept, planning, rounds: 0 }
     }
 
-    /// Takes one step for every cell.
-    pub async fn pass(&self) -> Result<(), DirectoryError> {
-        let cells = read::cells(&self.directory.view().await?)?;
-        let mut taken = ports(&cells);
-        let busy = self.certifying(&cells);
-        let mut steps = Vec::new();
-        let is_on_hold = read::is_on_hold(&self.directory.local_view())?;
-        // While a recovery waits for cells, those in service are kept running, and none is stamped or removed.
-        for (id, cell) in cells.into_iter().filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state)) {
-            if let Err(error) = self.keep_blueprint(&id, &cell).await {
-                tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
-            }
-            let busy = busy.clone().filter(|other| *other != id);
-            // One by one: two cells planned in the same pass must not get the same ports.
-            if matches!(cell.state, CellState::Requested | CellState::Provisioning) && cell.nodes.is_empty() {
-                let planned = self.plan(&id, &cell, &mut taken).await;
-                self.report(&id, &cell, planned).await;
-            } else if let Some(replacement) = cell.replacement.clone().filter(|_| cell::runs(&cell.state)) {
-                // One by one, because of the ports.
-                let replaced = self.replace_and_keep(&id, &cell, &replacement, &taken).await;
-                self.report(&id, &cell, replaced).await;
-            } else {
-                steps.push(async move { self.report(&id, &cell, self.step(&id, &cell, busy).await).await });
-            }
+    /// Takes one step for a cell.
+    async fn advance(self: Arc<Self>, id: CellId, cell: Cell, busy: Option<CellId>) {
+        if let Err(error) = self.keep_blueprint(&id, &cell).await {
+            tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
         }
-        join_all(steps).await;
-        Ok(())
+        let result = if matches!(cell.state, CellState::Requested | CellState::Provisioning) && cell.nodes.is_empty() {
+            self.plan(&id, &cell).await
+        } else if let Some(replacement) = cell.replacement.as_ref().filter(|_| cell::runs(&cell.state)) {
+            self.replace(&id, &cell, replacement).await
+        } else {
+            self.step(&id, &cell, busy).await
+        };
+        self.report(&id, &cell, result).await;
     }
 
     /// Stores a cell's blueprint in the directory and on this machine. Another machine that leads later may have a different file of that name, and only the
@@ -189,12 +189,18 @@ impl CellKeeper {
         }
     }
 
-    async fn plan(&self, id: &CellId, cell: &Cell, taken: &mut BTreeSet<u16>) -> Result<(), StepError> {
-        let nodes = match self.provisioner.plan(Of { id, cell }, taken).await? {
+    /// Waits until no other cell is being planned, and returns the ports in use.
+    async fn begin_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
+        let turn = self.planning.lock().await;
+        Ok((turn, ports(&read::cells(&self.directory.view().await?)?)))
+    }
+
+    async fn plan(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+        let (_turn, taken) = self.begin_planning().await?;
+        let nodes = match self.provisioner.plan(Of { id, cell }, &taken).await? {
             Progress::Done(nodes) => nodes,
             Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
         };
-        taken.extend(nodes.iter().flat_map(|node| [node.s3.port(), node.admin.port(), node.peer.port()]));
         self.record(Command::PlanCell { cell: id.clone(), nodes }).await?;
         Ok(())
     }
@@ -367,9 +373,9 @@ impl CellKeeper {
     }
 
     /// The cell whose certification uses the machine alone: the one that runs, or else the first that waits.
-    fn certifying(&self, cells: &[(CellId, Cell)]) -> Option<CellId> {
+    fn certifying(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
         let mut waiting = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
-        let first = waiting.clone().min_by_key(|(id, cell)| (cell.since, id.clone())).map(|(id, _)| id.clone());
+        let first = waiting.clone().min_by_key(|(id, cell)| (cell.since, *id)).map(|(id, _)| id.clone());
         let running =
             waiting.find(|(id, cell)| matches!(self.provisioner.certifications.of(id, cell), Ok(Attempt::Running)));
         running.map(|(id, _)| id.clone()).or(first)
@@ -388,17 +394,6 @@ impl CellKeeper {
             Attempt::Document(document) => Trial::Document(document),
             Attempt::Failed(why) => Trial::Failed(why),
         })
-    }
-
-    async fn replace_and_keep(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        replacement: &Replacement,
-        taken: &BTreeSet<u16>,
-    ) -> Result<(), StepError> {
-        self.keep_running(id, cell).await?;
-        self.replace(id, cell, replacement, taken).await
     }
 
     async fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
@@ -455,6 +450,17 @@ impl Job for LeaveCertifications {
         }
         Ok(RECONCILE_INTERVAL)
     }
+}
+
+/// The cells that take a step in a round. In a large fleet, cells that only have to be kept running take turns.
+fn in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator<Item = (&CellId, &Cell)> {
+    let turns = cells.len().div_ceil(STEADY_CELLS_PER_ROUND);
+    let is_steady = |cell: &Cell| {
+        cell.replacement.is_none()
+            && (cell::is_routed(&cell.state) || matches!(cell.state, CellState::Draining | CellState::Retired))
+    };
+    let due = cells.iter().enumerate().filter(move |(at, (_, cell))| at % turns == round % turns || !is_steady(cell));
+    due.map(|(_, cell)| cell)
 }
 
 /// The ports in use by all cells.

@@ -21,18 +21,12 @@ use bulkhead_model::{
     },
 };
 use futures::future::join_all;
-use std::collections::BTreeSet;
 
 impl CellKeeper {
-    /// Takes one step of a replacement. `taken` are the ports in use by the fleet.
-    pub(super) async fn replace(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        replacement: &Replacement,
-        taken: &BTreeSet<u16>,
-    ) -> Result<(), StepError> {
-        let Some(new) = &replacement.planned else { return self.plan_replacement(id, cell, replacement, taken).await };
+    /// Takes one step of a replacement.
+    pub(super) async fn replace(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
+        self.keep_running(id, cell).await?;
+        let Some(new) = &replacement.planned else { return self.plan_replacement(id, cell, replacement).await };
         self.provisioner.prepare(Of { id, cell }, std::slice::from_ref(new))?;
         self.provisioner.nodes.keep_running(Of { id, cell }, new).await?;
 
@@ -110,17 +104,12 @@ impl CellKeeper {
         Ok(answers.into_iter().try_fold(false, |found, answer| Some(found || answer.storage.ok()?.without_source > 0)))
     }
 
-    async fn plan_replacement(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        replacement: &Replacement,
-        taken: &BTreeSet<u16>,
-    ) -> Result<(), StepError> {
+    async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
         // A node that was removed from the group without knowing it would count itself as a copy, so it is stopped first.
         self.provisioner.nodes.end_given_up(Of { id, cell }).await?;
         if let Some(old) = cell.nodes.iter().find(|node| node.node == replacement.old) {
-            let node = match self.provisioner.nodes.plan_one(Of { id, cell }, replacement.new, old, taken).await? {
+            let (_turn, taken) = self.begin_planning().await?;
+            let node = match self.provisioner.nodes.plan_one(Of { id, cell }, replacement.new, old, &taken).await? {
                 Progress::Done(node) => node,
                 Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
             };

@@ -3,6 +3,7 @@
 use super::CellKeeper;
 use crate::{
     cells::rules::troubles::CANNOT_GO_ON,
+    context::rounds::run_once,
     directory::{command::Command, read, record::Cell},
     limits::FAILED_PASSES_TOLD,
     provision::{
@@ -124,8 +125,8 @@ pub(super) fn record(world: &World) -> Cell {
 pub async fn one_life(world: &World, local: &Provisioner) {
     let cx = &world.cx;
     let (directory, cells) = (cx.directory.clone(), cx.cells.clone());
-    let keeper = CellKeeper::new(directory, cells, local.clone(), cx.certifier.clone(), cx.env.clone());
-    keeper.pass().await.expect("readable");
+    let mut keeper = CellKeeper::new(directory, cells, local.clone(), cx.certifier.clone(), cx.env.clone());
+    run_once(&mut keeper).await.expect("readable");
 }
 
 pub(super) async fn request(world: &World, nodes: Vec<CellNode>) {
@@ -243,14 +244,15 @@ async fn what_keeps_a_cell_from_being_stamped_is_said_in_its_operation_until_it_
     request(&world, Vec::new()).await;
     let in_the_way = world.cells_dir().join("c2");
     fs::write(&in_the_way, "a file").expect("writable");
-    let keeper = CellKeeper::new(cx.directory.clone(), cx.cells.clone(), local, cx.certifier.clone(), cx.env.clone());
+    let mut keeper =
+        CellKeeper::new(cx.directory.clone(), cx.cells.clone(), local, cx.certifier.clone(), cx.env.clone());
     for _ in 0..FAILED_PASSES_TOLD {
-        keeper.pass().await.expect("readable");
+        run_once(&mut keeper).await.expect("readable");
     }
     let last = steps(&world).pop().expect("it has steps");
     assert!(last.starts_with(CANNOT_GO_ON) && last.contains("cells/c2"), "{last}");
     fs::remove_file(in_the_way).expect("ours");
-    keeper.pass().await.expect("readable");
+    run_once(&mut keeper).await.expect("readable");
     assert!(steps(&world).iter().any(|step| step == "resumed"), "{:?}", steps(&world));
     end_all(&Processes::new(dir.path().join("run")), &world).await;
 }
@@ -327,4 +329,16 @@ async fn a_cell_with_accounts_that_the_directory_has_forgotten_is_not_removed() 
     world.cell.lock().held = Some(Held::default());
     one_life(&world, &world.cx.provisioner).await;
     assert_eq!(world.record("c1").state, CellState::Retired);
+}
+
+#[tokio::test]
+async fn steady_cells_of_a_large_fleet_take_turns_and_a_changing_cell_never_waits() {
+    let steady = World::start().await.record("c1");
+    let forming = super::Cell { state: super::CellState::Forming, ..steady.clone() };
+    let cell = |n| (format!("c{n}").parse().expect("a label"), if n == 7 { forming.clone() } else { steady.clone() });
+    let cells = (0..3 * super::STEADY_CELLS_PER_ROUND).map(cell).collect();
+    let steps: Vec<_> = (5..8).flat_map(|round| super::in_round(&cells, round)).collect();
+    for (id, cell) in &cells {
+        assert_eq!(steps.iter().filter(|(of, _)| *of == id).count(), if *cell == forming { 3 } else { 1 }, "{id}");
+    }
 }

@@ -177,10 +177,12 @@ pub fn cells(view: &dyn Reader) -> Result<Vec<(CellId, Cell)>, StoreError> {
 /// Up to `max` unsettled items of all kinds, in key order, starting after the key `after`.
 pub fn unsettled(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys::Unsettled>, StoreError> {
     let from = [after, &[0]].concat();
-    scan(view, keys::UNSETTLED, &from, max, |key, _| {
-        let why = || format!("unknown kind: {}", String::from_utf8_lossy(key));
-        keys::Unsettled::decode(key).ok_or_else(|| StoreError::Corrupt { what: "unsettled key", why: why() })
-    })
+    scan(view, keys::UNSETTLED, &from, max, |key, _| unsettled_key(key))
+}
+
+pub fn unsettled_key(key: &[u8]) -> Result<keys::Unsettled, StoreError> {
+    let why = || format!("unknown kind: {}", String::from_utf8_lossy(key));
+    keys::Unsettled::decode(key).ok_or_else(|| StoreError::Corrupt { what: "unsettled key", why: why() })
 }
 
 /// The counters that version 2 added; all zero before the first is counted.

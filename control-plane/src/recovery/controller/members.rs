@@ -2,84 +2,81 @@
 
 use crate::{
     cell_client::{CellError, Cells},
-    context::{Context, controller::Controller},
+    context::{
+        Context,
+        rounds::{PerCell, Round},
+    },
     directory::{DirectoryError, read},
-    limits::RECONCILE_INTERVAL,
+    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
     recovery::plan::notes::Notes,
 };
 use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
-use bulkhead_service::jobs::Job;
-use futures::future::join_all;
+use futures::FutureExt as _;
 use http::StatusCode;
-use std::{collections::BTreeSet, time::Duration};
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The messages that this process has sent to each cell, keyed by cell name and creation time.
-#[derive(Default)]
-struct Told {
-    have_joined: BTreeSet<(CellId, Timestamp)>,
-    notes: Notes,
-    have_notes: BTreeSet<(CellId, Timestamp)>,
-}
+/// The cells that have received a message from this process, by name and creation time.
+type Told = Arc<Mutex<BTreeSet<(CellId, Timestamp)>>>;
 
 /// The controller that keeps the fleet's identity and notes in every cell.
+#[derive(Clone)]
 pub struct TellCells {
     cx: Context,
-    told: Told,
+    have_joined: Told,
+    notes: Arc<Notes>,
+    /// Replaced together with the notes, so that a late confirmation of earlier notes does not count.
+    have_notes: Told,
 }
 
 impl TellCells {
     pub fn new(cx: Context) -> Self {
-        Self { cx, told: Told::default() }
+        Self { cx, have_joined: Told::default(), notes: Arc::default(), have_notes: Told::default() }
     }
-}
 
-impl Job for TellCells {
-    const NAME: &'static str = "recovery notes";
-    type Error = DirectoryError;
-
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { cx, told } = self;
-        pass(cx, told).await.map(|()| RECONCILE_INTERVAL)
-    }
-}
-
-impl Controller for TellCells {
-    /// Another leader may have sent other notes.
-    fn begin_term(&mut self) {
-        self.told.have_notes.clear();
-    }
-}
-
-async fn pass(cx: &Context, told: &mut Told) -> Result<(), DirectoryError> {
-    let (view, cells) = (cx.directory.local_view(), &cx.cells);
-    let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(()) };
-    let notes = Notes::of(&view)?;
-    if notes != told.notes {
-        told.notes = notes;
-        told.have_notes.clear();
-    }
-    // A cell that has not been compared may have notes that are newer than the directory.
-    let due = read::cells(&view)?.into_iter().filter(|(id, cell)| is_formed(&cell.state) && !cx.trust.is_silent(id));
-    let due: Vec<_> = due.map(|(id, cell)| (id, cell.created)).filter(|cell| !told.have_notes.contains(cell)).collect();
-    drop(view);
-    let text = told.notes.text(cx.env.clock.wall());
-    let asked = due.iter().map(|cell| tell(cells, &cell.0, (!told.have_joined.contains(cell)).then_some(fleet), &text));
-    let answers = join_all(asked).await;
-    for ((has_joined, answer), cell) in answers.into_iter().zip(due) {
-        told.have_joined.extend(has_joined.then(|| cell.clone()));
+    async fn send(self: Arc<Self>, cell: (CellId, Timestamp), fleet: FleetId, now: Timestamp, retry_pause: Duration) {
+        let fleet = (!self.have_joined.lock().contains(&cell)).then_some(fleet);
+        let (has_joined, answer) = tell(&self.cx.cells, &cell.0, fleet, &self.notes.text(now)).await;
+        self.have_joined.lock().extend(has_joined.then(|| cell.clone()));
         match answer {
-            Ok(()) => drop(told.have_notes.insert(cell)),
+            Ok(()) => {}
             Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => {
                 tracing::error!(cell = %cell.0, %error, "skipping this cell");
-                told.have_notes.insert(cell);
             }
             // A cell that is down, or of an older build, is told later.
             Err(error) => {
-                tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell")
+                tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell");
+                return self.cx.env.clock.pause(retry_pause).await;
             }
         }
+        self.have_notes.lock().insert(cell);
     }
-    Ok(())
+}
+
+impl PerCell for TellCells {
+    const NAME: &'static str = "recovery notes";
+
+    fn round(&mut self) -> Result<Round, DirectoryError> {
+        let (cells, view) = (self.cx.directory.local_cells()?, self.cx.directory.local_view());
+        let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
+        let notes = Notes::of(&view, &cells)?;
+        if notes != *self.notes {
+            (self.notes, self.have_notes) = (Arc::new(notes), Told::default());
+        }
+        // A cell that has not been compared may have notes that are newer than the directory.
+        let due = cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.trust.is_silent(id));
+        let due = due.map(|(id, cell)| (id.clone(), cell.created));
+        let due: Vec<_> = due.filter(|cell| !self.have_notes.lock().contains(cell)).collect();
+        let retry_pause = RECONCILE_INTERVAL * (due.len() / STEADY_CELLS_PER_ROUND) as u32;
+        let (sender, now) = (Arc::new(self.clone()), self.cx.env.clock.wall());
+        let send = |cell| Arc::clone(&sender).send(cell, fleet, now, retry_pause).map(Ok).boxed();
+        Ok(due.into_iter().map(|cell| (cell.0.clone(), send(cell))).collect())
+    }
+
+    /// Another leader may have sent other notes.
+    fn begin_term(&mut self) {
+        self.have_notes = Told::default();
+    }
 }
 
 /// An older build rejects the notes until it is upgraded. Retries skip the fleet id, because sending it causes a write.

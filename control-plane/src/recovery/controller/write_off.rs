@@ -35,11 +35,12 @@ impl Controller for WriteOffCells {}
 /// # Errors
 /// When the directory cannot be read or changed.
 pub async fn pass(directory: &Directory) -> Result<(), DirectoryError> {
-    let cells = read::cells(&directory.view().await?)?;
-    for (id, cell) in cells.into_iter().filter(|(_, cell)| cell.state == CellState::Lost) {
-        remove_accounts(directory, &id).await?;
+    directory.view().await?;
+    let cells = directory.local_cells()?;
+    for (id, cell) in cells.iter().filter(|(_, cell)| cell.state == CellState::Lost) {
+        remove_accounts(directory, id).await?;
         // No account is left that could claim another name, so one walk through all names finds every one.
-        free_buckets(directory, &id).await?;
+        free_buckets(directory, id).await?;
         let (seen, to) = (cell.since, CellState::Dismantling { forget: false });
         let note =
             "released the cell's accounts and bucket names; removing its remaining machines and files".to_owned();

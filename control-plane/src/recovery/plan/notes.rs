@@ -6,7 +6,7 @@ use crate::{
     directory::{
         command::{Command, Proposal, SetSetting},
         read,
-        record::backups::RestoreRecord,
+        record::{Cell, backups::RestoreRecord},
         rules::cell,
     },
     limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
@@ -38,12 +38,12 @@ pub struct Notes {
 
 impl Notes {
     /// The notes about the directory, without a time.
-    pub fn of(view: &dyn Reader) -> Result<Self, StoreError> {
-        let in_service = read::cells(view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
+    pub fn of(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>) -> Result<Self, StoreError> {
+        let in_service = cells.iter().filter(|(_, record)| cell::is_routed(&record.state));
         let plan = read::backups::plan(view)?;
         Ok(Self {
             at: Timestamp::default(),
-            cells: in_service.map(|(id, _)| id).take(NOTED_CELLS_MAX).collect(),
+            cells: in_service.map(|(id, _)| id.clone()).take(NOTED_CELLS_MAX).collect(),
             backup_target: plan.target,
             backup_target_since: plan.since,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),

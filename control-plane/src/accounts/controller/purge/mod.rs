@@ -6,7 +6,7 @@ mod through_s3;
 use crate::{
     accounts::plan::deliver,
     cell_client::{CellError, Cells},
-    context::controller::Controller,
+    context::rounds::{PerCell, Round},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand},
@@ -15,7 +15,7 @@ use crate::{
         read,
         record::Account,
     },
-    limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH, RECONCILE_INTERVAL},
+    limits::PURGE_LOCKED_PAUSE,
     s3::Signer,
 };
 use bulkhead_model::{
@@ -26,10 +26,15 @@ use bulkhead_model::{
     },
     text,
 };
-use bulkhead_service::{Env, client::Client, jobs::Job};
+use bulkhead_service::{Env, client::Client};
+use due::Deletions;
+use futures::FutureExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 use tokio::time::Instant;
 
 /// Why a purge is interrupted.
@@ -53,50 +58,47 @@ pub struct Purger {
     cells: Cells,
     env: Env,
     client: Client,
+    deletions: Mutex<Deletions>,
     /// For cells of older builds.
     signers: Mutex<HashMap<AccountId, Signer>>,
     /// When to continue purges that met a locked version, or to look again whether one can begin.
     paused: Mutex<HashMap<AccountId, Instant>>,
 }
 
-impl Job for Purger {
+impl PerCell for Arc<Purger> {
     const NAME: &'static str = "purges";
-    type Error = DirectoryError;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.pass().await.map(|()| RECONCILE_INTERVAL)
+    fn round(&mut self) -> Result<Round, DirectoryError> {
+        let now = self.env.clock.now();
+        self.paused.lock().retain(|_, until| *until > now);
+        let mut accounts = self.deletions.lock().due(&self.directory, self.env.clock.wall())?;
+        for thing in self.directory.local_unsettled()? {
+            if let Unsettled::Account(id) = thing {
+                accounts.insert(id);
+            }
+        }
+        let (view, mut due) = (self.directory.local_view(), BTreeMap::<_, Vec<_>>::new());
+        for id in accounts.into_iter().filter(|id| !self.paused.lock().contains_key(id)) {
+            if let Some(record) = read::account(&view, id)? {
+                due.entry(record.cell).or_default().push(id);
+            }
+        }
+        Ok(due.into_iter().map(|(cell, accounts)| (cell, Self::clone(self).advance(accounts).boxed())).collect())
     }
 }
 
-impl Controller for Purger {}
-
 impl Purger {
-    pub fn new(directory: Directory, cells: Cells, env: Env) -> Self {
-        let client = cells.s3_client();
-        Self { directory, cells, env, client, signers: Mutex::default(), paused: Mutex::default() }
+    pub fn new(directory: Directory, cells: Cells, env: Env) -> Arc<Self> {
+        let (client, deletions) = (cells.s3_client(), Mutex::new(Deletions::new()));
+        Arc::new(Self { directory, cells, env, client, deletions, signers: Mutex::default(), paused: Mutex::default() })
     }
 
-    /// Begins the purges that are due, and advances every purge.
-    pub async fn pass(&self) -> Result<(), DirectoryError> {
-        self.begin_due().await?;
-        let view = self.directory.view().await?;
-        let mut due = Vec::new();
-        let mut after = Vec::new();
-        loop {
-            let batch = read::unsettled(&view, &after, RECONCILE_BATCH)?;
-            let Some(last) = batch.last() else { break };
-            after = last.encode();
-            for thing in batch {
-                let Unsettled::Account(id) = thing else { continue };
-                let record = read::account(&view, id)?.filter(|record| record.state == AccountState::Purging);
-                due.extend(record.map(|record| (id, record)));
-            }
-        }
-        drop(view);
-        let now = self.env.clock.now();
-        self.paused.lock().retain(|_, until| *until > now);
-        due.retain(|(id, _)| !self.paused.lock().contains_key(id));
-        for (id, record) in due {
+    /// Begins the purges of these accounts that are due, and advances those that have begun.
+    async fn advance(self: Arc<Self>, accounts: Vec<AccountId>) -> Result<(), DirectoryError> {
+        for id in accounts {
+            self.begin_if_due(id).await?;
+            let record = read::account(&self.directory.view().await?, id)?;
+            let Some(record) = record.filter(|record| record.state == AccountState::Purging) else { continue };
             if let Err(error) = self.purge(id, &record).await {
                 tracing::info!(account = %id, %error, "purge interrupted, will be retried");
                 self.interrupted(id, &record, &error).await?;
