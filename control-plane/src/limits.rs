@@ -137,11 +137,17 @@ pub const IMPORT_BYTES: usize = 256 << 10;
 pub const ADOPTED_ACCOUNTS: usize = 200;
 pub const ADOPTED_BUCKETS: usize = 1_000;
 /// Names of cells in the notes that every cell keeps for a recovery. The notes must fit one call of a cell's admin API.
-pub const NOTED_CELLS_MAX: usize = 500;
+pub const NOTED_CELLS_MAX: usize = 2_000;
 /// Addresses of nodes that an operator can give to a running recovery.
 pub const NAMED_NODES_MAX: usize = 10_000;
 /// How long `control-plane recovery --finish` waits for the comparison with the cells that answer.
 pub const FINISH_WAIT: Duration = Duration::from_secs(10);
+/// How long a responsive node may take to summarise its accounts and buckets.
+pub const HOLDINGS_DEADLINE: Duration = Duration::from_secs(120);
+/// During a comparison: the nodes that are identified, the cells that are summarised, and the cells that are listed at the same time.
+pub const NODES_FOUND_AT_ONCE: usize = 1_024;
+pub const CELLS_SUMMED_AT_ONCE: usize = 128;
+pub const CELLS_LISTED_AT_ONCE: usize = 16;
 /// Contradictions that a comparison with the cells lists.
 pub const CONFLICTS_MAX: usize = 1_000;
 /// Interval between comparisons with cells that did not answer.

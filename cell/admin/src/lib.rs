@@ -51,7 +51,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_jobs::{Runner, figures::Figures, purge::Purges};
-use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT};
+use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_NOTES_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_model::{Az, CellId, Limits, NodeId, blueprint::Capacity};
 use bulkhead_replica::{MembershipError, StoreError};
@@ -179,7 +179,7 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/holdings/copies", get(fleet::copies))
         .route("/admin/v1/holdings/tombstones", get(fleet::tombstones))
         .route("/admin/v1/holdings/configuration", get(fleet::configuration))
-        .route("/admin/v1/fleet/notes", put(fleet::put_notes))
+        .route("/admin/v1/fleet/notes", put(fleet::put_notes).layer(DefaultBodyLimit::max(FLEET_NOTES_BYTES_MAX)))
         .route("/admin/v1/holdings/largest", get(fleet::largest))
         .route("/admin/v1/storage", get(storage::show))
         .route("/admin/v1/disks", post(disks::add))

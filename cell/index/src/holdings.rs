@@ -94,9 +94,13 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
     // One cursor for all keys: making one for each account takes seconds in a cell with 50,000.
     let mut credentials = view.cursor(keys::credentials::FAMILY);
     credentials.seek(&keys::credentials::OF_ACCOUNTS)?;
+    let mut limits = view.cursor(keys::accounts::FAMILY);
+    limits.seek(&[AccountTag::Limits as u8])?;
+    let mut settings = view.cursor(keys::accounts::FAMILY);
+    settings.seek(&keys::accounts::first_settings())?;
     each_account(view, None, |account, record| {
-        let limits = keys::accounts::limits(account).get(view)?.map_or(0, |limits| limits.version);
-        let settings = keys::accounts::settings(account).get(view)?.map_or(0, |settings| settings.version);
+        let limits = keys::accounts::limits(account).find(&mut *limits)?.map_or(0, |limits| limits.version);
+        let settings = keys::accounts::settings(account).find(&mut *settings)?.map_or(0, |settings| settings.version);
         adder.account(account, record.epoch, limits, settings);
         let prefix = keys::credentials::of_account(account);
         while credentials.entry().is_some_and(|(key, _)| key < prefix.as_slice()) {

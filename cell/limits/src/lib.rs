@@ -61,6 +61,8 @@ pub const START_ROOM_BYTES: u64 = 256 << 20;
 pub const START_ROOM_LOOK: Duration = Duration::from_secs(60);
 /// Size of a request body of the admin API.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
+/// The same for the control plane's recovery notes, which list the cells of the fleet.
+pub const FLEET_NOTES_BYTES_MAX: usize = 384 << 10;
 /// How long a node waits for a peer's part of the cell's summary. The control plane waits twice as long for the whole.
 pub const PEER_SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of a call of the admin API.

@@ -30,7 +30,6 @@ use bulkhead_model::{
         error::OTHER_FLEET,
         usage::{AskUsage, UsedAccount},
     },
-    holdings::HoldingsSum,
 };
 use bulkhead_service::{
     Env,
@@ -38,7 +37,11 @@ use bulkhead_service::{
     tls::Wire,
 };
 use disks::Answer;
-use futures::{FutureExt as _, StreamExt as _, future::select_ok, stream::FuturesUnordered};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, select_ok},
+    stream::FuturesUnordered,
+};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -175,11 +178,6 @@ impl Cells {
     /// Makes the cell a member of the fleet. Refused by a cell of another one. All nodes are asked at once.
     pub async fn join_fleet(&self, cell: &CellId, fleet: FleetId) -> Result<(), CellError> {
         self.on_first_node(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
-    }
-
-    /// Counts and digest of what the cell holds. All nodes are asked at once, so that a cell that is down is known soon.
-    pub async fn holdings(&self, cell: &CellId) -> Result<HoldingsSum, CellError> {
-        self.on_first_node(cell, Method::GET, "/admin/v1/holdings", None::<()>).await
     }
 
     /// The first accounts that the cell of this node holds.
@@ -451,7 +449,7 @@ impl Cells {
         client.json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
     }
 
-    /// Calls all nodes at once, and returns the first success. Otherwise a refusal is preferred to the silence of another node.
+    /// Calls all nodes at once, and returns the first success.
     async fn on_first_node<Q, A>(
         &self,
         cell: &CellId,
@@ -468,16 +466,7 @@ impl Cells {
             let (client, method, body) = (client.clone(), method.clone(), body.clone());
             async move { client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
         };
-        let mut answers: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
-        let mut failure = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(answer) => return Ok(answer),
-                Err(_) if matches!(failure, CellError::Refused { .. }) => {}
-                Err(error) => failure = cell_error(cell, error),
-            }
-        }
-        Err(failure)
+        first_success(cell, nodes.into_iter().map(ask).collect()).await
     }
 
     /// Calls one node after the other until one answers or the deadline passes.
@@ -522,6 +511,22 @@ impl Cells {
             other => other,
         })
     }
+}
+
+/// If all calls fail, a refusal is preferred to the silence of another node.
+async fn first_success<A>(
+    cell: &CellId,
+    mut answers: FuturesUnordered<BoxFuture<'_, Result<A, ClientError>>>,
+) -> Result<A, CellError> {
+    let mut failure = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(answer) => return Ok(answer),
+            Err(_) if matches!(failure, CellError::Refused { .. }) => {}
+            Err(error) => failure = cell_error(cell, error),
+        }
+    }
+    Err(failure)
 }
 
 /// An answer, or else why there is none.

@@ -1,12 +1,18 @@
 //! Calls used only to recover a lost directory.
 
-use super::{CellError, Cells};
+use super::{CellError, Cells, first_success};
+use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_model::{
     CellId,
     api::cell::{HeldConfiguration, HeldCopy},
+    holdings::HoldingsSum,
     tombstone::Tombstone,
 };
+use bulkhead_service::client::{Client, ClientError};
+use futures::FutureExt as _;
 use http::Method;
+use serde::de::IgnoredAny;
+use std::{net::SocketAddr, time::Duration};
 
 impl Cells {
     /// The copies and fenced accounts that the cell holds, in the order of their ids.
@@ -15,6 +21,14 @@ impl Cells {
     /// When the cell does not answer. The same holds for all calls below.
     pub async fn held_copies(&self, cell: &CellId) -> Result<Vec<HeldCopy>, CellError> {
         self.pages(cell, "copies", |held: &HeldCopy| held.account.account.to_string()).await
+    }
+
+    /// Counts and digest of what the cell holds, which take seconds in a large cell. Asks all nodes at once, and waits up to `patience` for those
+    /// that keep responding to other calls, so that a cell that is down is known soon.
+    pub async fn holdings(&self, cell: &CellId, patience: Duration) -> Result<HoldingsSum, CellError> {
+        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let answers = nodes.into_iter().map(|node| holdings_at(client.clone(), node.admin, patience).boxed()).collect();
+        first_success(cell, answers).await
     }
 
     pub async fn held_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
@@ -28,5 +42,22 @@ impl Cells {
     /// Stores the notes from which a lost directory is rebuilt.
     pub async fn put_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
         self.on_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
+    }
+}
+
+async fn holdings_at(client: Client, node: SocketAddr, patience: Duration) -> Result<HoldingsSum, ClientError> {
+    let is_silent = async {
+        tokio::time::sleep(POLL_PAUSE).await;
+        loop {
+            match client.json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_DEADLINE).await {
+                Ok(_) | Err(ClientError::Refused { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
+                Err(error) => break error,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = client.json::<(), HoldingsSum>(Method::GET, node, "/admin/v1/holdings", None, patience) => answer,
+        error = is_silent => Err(error),
     }
 }

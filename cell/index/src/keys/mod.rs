@@ -73,6 +73,15 @@ impl<T: Record> Row<T> {
         let bytes = reader.get(self.family, &self.key)?;
         Ok(bytes.map(|bytes| format::decode(&bytes)).transpose()?)
     }
+
+    /// Advances a cursor that has not passed this row, and returns the value. Faster than [`Row::get`] for reading most rows of a kind in order.
+    pub(crate) fn find(&self, cursor: &mut dyn Cursor) -> Result<Option<T>, StoreError> {
+        while cursor.entry().is_some_and(|(key, _)| key < self.key.as_slice()) {
+            cursor.advance()?;
+        }
+        let found = cursor.entry().filter(|(key, _)| *key == self.key.as_slice());
+        Ok(found.map(|(_, value)| format::decode(value)).transpose()?)
+    }
 }
 
 /// The entry at `cursor` if its key begins with `prefix`: the rest of the key, and the value.

@@ -4,7 +4,10 @@ use super::RecoveryError;
 use crate::{
     cell_client::CellError,
     directory::{command::RecoveryStep, format, read, record::Cell, rules::cell},
-    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
+    limits::{
+        ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, CELL_CALL_DEADLINE, CELLS_LISTED_AT_ONCE, CELLS_SUMMED_AT_ONCE,
+        HOLDINGS_DEADLINE,
+    },
     recovery::{
         Keeper,
         rules::{
@@ -19,15 +22,19 @@ use bulkhead_model::{
     holdings::HoldingsSum,
     tombstone::{Deleted, Tombstone},
 };
-use bulkhead_replica::{Reader, StoreError};
+use bulkhead_replica::{Reader, StoreError, View};
 use futures::future::join_all;
 use http::StatusCode;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use tokio::sync::Semaphore;
 
 /// The result of one comparison with the cells.
 #[derive(Debug, Default)]
 pub struct Census {
-    pub reports: BTreeMap<CellId, Report>,
+    pub reports: Arc<BTreeMap<CellId, Report>>,
     /// The cells that did not answer, each with the error.
     pub silent: BTreeMap<CellId, String>,
     pub conflicts: Vec<String>,
@@ -36,63 +43,117 @@ pub struct Census {
     pub has_changed: bool,
 }
 
+struct Listed {
+    held: Option<Held>,
+    report: Report,
+    /// The cell has changed since it was summarised.
+    has_changed: bool,
+}
+
 impl Keeper {
     /// Compares the directory with its cells and imports missing records. After the first pass of a normal start, queries only the cells in `only`.
-    pub(super) async fn census(
-        &self,
-        before: &bulkhead_replica::View,
-        only: &BTreeSet<CellId>,
-    ) -> Result<Census, RecoveryError> {
-        let is_on_hold = read::is_on_hold(before)?;
-        let all = !self.trust.is_compared() || is_on_hold;
-        let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
-        let is_due = |id: &CellId, cell: &Cell| has_tenants(cell) && (all || only.contains(id));
-        let cells = read::cells(before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
-        let asked = join_all(cells.map(|id| async { (self.cells.holdings(&id).await, id) })).await;
-        let own = compare::sums(&self.directory.view().await?)?;
-        // Query all cells first, because an account missing from one may have moved to another.
-        let (mut census, mut differing) = (Census::default(), BTreeMap::new());
-        for (answer, id) in asked {
-            let listed = match answer {
-                Ok(sum) => {
-                    census.last_claim = census.last_claim.max(sum.last_claim);
-                    let agrees = sum.agrees(own.get(&id).unwrap_or(&HoldingsSum::of_nothing()));
-                    let listed = async {
-                        let listed = self.list(&id, agrees, is_on_hold).await?;
-                        // A copy that began to serve meanwhile is in neither list, and would seem to be gone.
-                        census.has_changed |= is_on_hold && !self.cells.holdings(&id).await?.agrees(&sum);
-                        Ok(listed)
-                    };
-                    listed.await.map_err(|error: CellError| error.to_string())
+    pub(super) async fn census(&self, before: &Arc<View>, only: &BTreeSet<CellId>) -> Result<Census, RecoveryError> {
+        let (is_on_hold, is_empty) =
+            (read::is_on_hold(&**before)?, read::accounts_after(&**before, None, 1)?.is_empty());
+        let mut census = Census::default();
+        let sums = self.sums(before, only, &mut census).await?;
+        // A cell that stays down is asked every few seconds, which must not cause a scan of the directory.
+        if sums.is_empty() {
+            return Ok(census);
+        }
+        let view = self.directory.view().await?;
+        let own = self.directory.long_read(move || compare::sums(&view)).await?;
+        let (mut reports, mut differing) = (BTreeMap::new(), BTreeMap::new());
+        for some in sums.chunks(CELLS_LISTED_AT_ONCE) {
+            let listed = join_all(some.iter().map(|(id, sum)| self.list(id, sum, own.get(id), is_on_hold))).await;
+            for ((id, _), listed) in some.iter().zip(listed) {
+                match listed {
+                    Ok(Listed { held, report, has_changed }) => {
+                        differing.extend(held.map(|held| (id.clone(), held)));
+                        reports.insert(id.clone(), report);
+                        census.has_changed |= has_changed;
+                    }
+                    Err(error) => drop(census.silent.insert(id.clone(), error.to_string())),
                 }
-                Err(error) if is_unknown_call(&error) && !is_on_hold => continue,
-                Err(error) if is_unknown_call(&error) => {
-                    Err("the cell's build cannot list its accounts and buckets; upgrade its nodes".into())
-                }
-                Err(error) => Err(error.to_string()),
-            };
-            match listed {
-                Ok((held, report)) => {
-                    differing.extend(held.map(|held| (id.clone(), held)));
-                    census.reports.insert(id, report);
-                }
-                Err(why) => drop(census.silent.insert(id, why)),
+            }
+            // Normally all cells are listed first, because an account missing from one may have moved to another. An empty directory has nothing
+            // to lose, and would have to keep the lists of the whole fleet in memory.
+            if is_empty {
+                self.settle_all(before, std::mem::take(&mut differing), &mut census).await?;
             }
         }
-        let recorded = compare::recorded(before, &differing)?;
-        for ((id, held), recorded) in differing.into_iter().zip(recorded.into_values()) {
-            let after = self.directory.view().await?;
-            let found = compare::differences(&id, &held, &recorded, before, &after)?;
-            drop(after);
-            census.has_changed |= self.settle(&id, found, &mut census.conflicts).await?;
-        }
-        Ok(census)
+        self.settle_all(before, differing, &mut census).await?;
+        Ok(Census { reports: Arc::new(reports), ..census })
     }
 
-    /// Lists the accounts and buckets of a cell that differs from the directory, and its copies and configuration.
-    async fn list(&self, cell: &CellId, agrees: bool, is_on_hold: bool) -> Result<(Option<Held>, Report), CellError> {
+    /// The sums of the cells that are due and answer. Notes the silent ones in `census`.
+    async fn sums(
+        &self,
+        before: &View,
+        only: &BTreeSet<CellId>,
+        census: &mut Census,
+    ) -> Result<Vec<(CellId, HoldingsSum)>, StoreError> {
+        let (is_on_hold, is_compared) = (read::is_on_hold(before)?, self.trust.is_compared());
+        let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
+        let is_due = |id: &CellId, cell: &Cell| has_tenants(cell) && (!is_compared || is_on_hold || only.contains(id));
+        let cells = read::cells(before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
+        // An ordinary start does not wait for a slow cell, but compares it afterwards.
+        let patience = if is_on_hold || is_compared { HOLDINGS_DEADLINE } else { CELL_CALL_DEADLINE };
+        let permits = Semaphore::new(CELLS_SUMMED_AT_ONCE);
+        let asked = join_all(cells.map(|id| async {
+            let _permit = permits.acquire().await;
+            (self.cells.holdings(&id, patience).await, id)
+        }));
+        let mut sums = Vec::new();
+        for (answer, id) in asked.await {
+            match answer {
+                Ok(sum) => {
+                    census.last_claim = census.last_claim.max(sum.last_claim);
+                    sums.push((id, sum));
+                }
+                Err(error) if is_unknown_call(&error) => {
+                    let why = "the cell's build cannot list its accounts and buckets; upgrade its nodes";
+                    census.silent.extend(is_on_hold.then(|| (id, why.to_owned())));
+                }
+                Err(error) => drop(census.silent.insert(id, error.to_string())),
+            }
+        }
+        Ok(sums)
+    }
+
+    async fn settle_all(
+        &self,
+        before: &Arc<View>,
+        differing: BTreeMap<CellId, Held>,
+        census: &mut Census,
+    ) -> Result<(), RecoveryError> {
+        if differing.is_empty() {
+            return Ok(());
+        }
+        let view = Arc::clone(before);
+        let (recorded, differing) =
+            self.directory.long_read(move || Ok((compare::recorded(&*view, &differing)?, differing))).await?;
+        for ((id, held), recorded) in differing.into_iter().zip(recorded.into_values()) {
+            let (cell, before, after) = (id.clone(), Arc::clone(before), self.directory.view().await?);
+            let found = self
+                .directory
+                .long_read(move || compare::differences(&cell, &held, &recorded, &*before, &after))
+                .await?;
+            census.has_changed |= self.settle(&id, found, &mut census.conflicts).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists a cell's copies and configuration, and its accounts and buckets if its sum differs from the directory's `own`.
+    async fn list(
+        &self,
+        cell: &CellId,
+        sum: &HoldingsSum,
+        own: Option<&HoldingsSum>,
+        is_on_hold: bool,
+    ) -> Result<Listed, CellError> {
         let (mut held, mut report) = (None, Report::default());
-        if !agrees {
+        if !sum.agrees(own.unwrap_or(&HoldingsSum::of_nothing())) {
             let (accounts, buckets) = (self.cells.held_accounts(cell).await?, self.cells.held_buckets(cell).await?);
             report.accounts = Some(accounts.iter().map(|held| (held.account, held.epoch)).collect());
             held = Some(Held { accounts, buckets });
@@ -101,7 +162,9 @@ impl Keeper {
             report.copies = if_supported(self.cells.held_copies(cell).await)?;
             report.configuration = if_supported(self.cells.held_configuration(cell).await)?.unwrap_or_default();
         }
-        Ok((held, report))
+        // A copy that began to serve meanwhile is in neither list, and would seem to be gone.
+        let has_changed = is_on_hold && !self.cells.holdings(cell, HOLDINGS_DEADLINE).await?.agrees(sum);
+        Ok(Listed { held, report, has_changed })
     }
 
     /// Imports one cell's records into the directory. Returns whether anything changed.
@@ -138,14 +201,18 @@ impl Keeper {
 
     /// Takes over the tombstones of the cells that answered, once per cell and recovery. The directory must agree with those cells already.
     pub(super) async fn take_tombstones(&self, census: &mut Census) -> Result<(), RecoveryError> {
-        for cell in census.reports.keys().filter(|cell| !self.trust.has_tombstones_of(cell)) {
-            let held = if_supported(self.cells.held_tombstones(cell).await)?.unwrap_or_default();
-            let lacking = lacking(&self.directory.view().await?, cell, held)?;
-            for some in lacking.chunks(ADOPTED_BUCKETS) {
-                self.directory.add_tombstones(some.to_vec()).await?;
-                census.has_changed = true;
+        let cells: Vec<_> = census.reports.keys().filter(|cell| !self.trust.has_tombstones_of(cell)).cloned().collect();
+        for group in cells.chunks(CELLS_LISTED_AT_ONCE) {
+            let answers = join_all(group.iter().map(|cell| self.cells.held_tombstones(cell))).await;
+            for (cell, answer) in group.iter().zip(answers) {
+                let held = if_supported(answer)?.unwrap_or_default();
+                let lacking = lacking(&self.directory.view().await?, cell, held)?;
+                for some in lacking.chunks(ADOPTED_BUCKETS) {
+                    self.directory.add_tombstones(some.to_vec()).await?;
+                    census.has_changed = true;
+                }
+                self.trust.note_tombstones_of(cell);
             }
-            self.trust.note_tombstones_of(cell);
         }
         Ok(())
     }

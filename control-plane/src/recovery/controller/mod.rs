@@ -43,6 +43,7 @@ use roster::Roster;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
@@ -133,14 +134,14 @@ impl Keeper {
         }
         let hosts = self.silent_hosts()?;
         let roster = self.roster(fleet.id).await?;
-        let before = self.directory.view().await?;
+        let before = Arc::new(self.directory.view().await?);
         let mut census = self.census(&before, silent).await?;
         *silent = census.silent.keys().cloned().collect();
         // After each change, the next pass sees the result.
         if roster.has_changed || census.has_changed {
             return Ok(false);
         }
-        if read::is_on_hold(&before)? {
+        if read::is_on_hold(&*before)? {
             let unheard = unheard(&before, &census, roster)?;
             if self.rebuild(&before, &mut census, unheard.is_empty()).await? {
                 return Ok(false);
@@ -150,7 +151,7 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
-            for command in notes::reapply(&before, &census.reports)? {
+            for command in notes::reapply(&*before, &census.reports)? {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {
@@ -162,15 +163,21 @@ impl Keeper {
         self.end(&before, census).await.map(|()| true)
     }
 
-    async fn has_gone_back(&self, before: &View, Census { reports, .. }: &Census) -> Result<bool, RecoveryError> {
-        let after = self.directory.view().await?;
+    async fn has_gone_back(&self, before: &Arc<View>, census: &Census) -> Result<bool, RecoveryError> {
+        let (before, after, reports) = (Arc::clone(before), self.directory.view().await?, Arc::clone(&census.reports));
+        let check =
+            move || Ok(behind::is_behind(&*before, &after, &reports)? || notes::have_later_target(&after, &reports)?);
         // The recovery that follows needs this format.
-        Ok(self.directory.replica().version() >= format::V12
-            && (behind::is_behind(before, &after, reports)? || notes::have_later_target(&after, reports)?))
+        Ok(self.directory.replica().version() >= format::V12 && self.directory.long_read(check).await?)
     }
 
     /// Takes over the cells' tombstones and copies, and the cells that they know of. Returns whether anything was changed.
-    async fn rebuild(&self, before: &View, census: &mut Census, are_all_heard: bool) -> Result<bool, RecoveryError> {
+    async fn rebuild(
+        &self,
+        before: &Arc<View>,
+        census: &mut Census,
+        are_all_heard: bool,
+    ) -> Result<bool, RecoveryError> {
         self.take_tombstones(census).await?;
         for cell in notes::cells(&census.reports) {
             census.has_changed |= self.expect(&cell, Vec::new()).await?;
@@ -178,7 +185,9 @@ impl Keeper {
         if census.has_changed {
             return Ok(true);
         }
-        let plan = residence::plan(before, &census.reports, self.env.clock.wall().plus(self.keep))?;
+        let (view, reports, keep_until) =
+            (Arc::clone(before), Arc::clone(&census.reports), self.env.clock.wall().plus(self.keep));
+        let plan = self.directory.long_read(move || residence::plan(&*view, &reports, keep_until)).await?;
         census.conflicts.extend(plan.conflicts);
         let mut has_changed = !plan.commands.is_empty();
         for cell in &plan.unknown_cells {

@@ -36,11 +36,15 @@ impl Keeper {
         if let Some(BootstrapMode::Cells { nodes }) = BootstrapMode::of(&self.data)? {
             named.extend(nodes);
         }
-        let started = self
+        let mut started = self
             .provisioner
             .nodes
             .known_nodes()
             .map_err(|error| RecoveryError::Waits(format!("cannot list the provisioner's nodes: {error}")))?;
+        let known = self.directory.local_cells()?;
+        let may_lack = |id: &CellId| known.get(id).is_none_or(may_be_outdated);
+        named.retain(|at| may_lack(&at.cell));
+        started.retain(|(cell, _)| may_lack(cell));
         let mut expected: BTreeMap<CellId, Vec<CellNode>> =
             named.iter().map(|at| (at.cell.clone(), Vec::new())).collect();
         for (cell, node) in &started {
@@ -75,7 +79,7 @@ impl Keeper {
     /// Whether the directory has no record of the cell that can be relied on.
     fn lacks(&self, id: &CellId) -> Result<bool, RecoveryError> {
         let is_on_hold = self.is_on_hold()?;
-        let is_outdated = |known: Cell| is_on_hold && (cell::may_be_outdated(&known.state) || known.is_placeholder());
+        let is_outdated = |known: Cell| is_on_hold && may_be_outdated(&known);
         Ok(self.directory.local_cell(id)?.is_none_or(is_outdated))
     }
 
@@ -136,4 +140,8 @@ impl Keeper {
         }
         Ok(())
     }
+}
+
+fn may_be_outdated(known: &Cell) -> bool {
+    cell::may_be_outdated(&known.state) || known.is_placeholder()
 }

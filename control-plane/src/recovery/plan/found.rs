@@ -1,8 +1,12 @@
 //! Discovers cells that are missing from the directory, using local processes, host reports and addresses supplied by the operator.
 
 use crate::{
-    bootstrap::CellAt, cell_client::Cells, certification::Certifier, directory::command::recovery::AdoptedCell,
-    limits::NODE_IDS_SKIPPED, provision::Provisioner,
+    bootstrap::CellAt,
+    cell_client::Cells,
+    certification::Certifier,
+    directory::command::recovery::AdoptedCell,
+    limits::{NODE_IDS_SKIPPED, NODES_FOUND_AT_ONCE},
+    provision::Provisioner,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -10,6 +14,7 @@ use bulkhead_model::{
 };
 use futures::future::join_all;
 use std::collections::BTreeMap;
+use tokio::sync::Semaphore;
 
 /// A cell whose nodes answer.
 #[derive(Debug)]
@@ -25,7 +30,9 @@ pub struct FoundCell {
 pub async fn find(started: &[(CellId, CellNode)], cells: &Cells, named: &[CellAt]) -> Vec<FoundCell> {
     let local = started.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
     let named = named.iter().map(|at| (at.cell.clone(), at.admin, None));
+    let permits = &Semaphore::new(NODES_FOUND_AT_ONCE);
     let asked = local.chain(named).map(|(cell, admin, node)| async move {
+        let _permit = permits.acquire().await;
         let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
         let node = node.or_else(|| addresses(&status, admin))?;
         (node.node == status.node && is_member(&status)).then_some((cell, node, status))

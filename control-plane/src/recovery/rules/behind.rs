@@ -30,12 +30,14 @@ fn differences(
             found.extend((!is_recorded).then(|| (id, cell.clone(), began)));
         }
     }
-    read::each_account(view, |id, account| {
-        let listed = reports.get(&account.cell).and_then(|report| report.accounts.as_ref());
-        if is_settled(account.state) && listed.is_some_and(|listed| !listed.contains_key(&id)) {
-            found.push((id, account.cell, account.epoch));
-        }
-    })?;
+    if reports.values().any(|report| report.accounts.is_some()) {
+        read::each_account(view, |id, account| {
+            let listed = reports.get(&account.cell).and_then(|report| report.accounts.as_ref());
+            if is_settled(account.state) && listed.is_some_and(|listed| !listed.contains_key(&id)) {
+                found.push((id, account.cell, account.epoch));
+            }
+        })?;
+    }
     let mut unexplained = BTreeSet::new();
     for (id, cell, epoch) in found {
         let running = read::moves::running(view, id)?.map(|record| record.state);
