@@ -1,7 +1,7 @@
 //! The single executable behind all Bulkhead programs. The name that it is started with selects the command line, a cell node, a
-//! router, a DNS server, a control plane node, the host agent or the load test.
+//! router, a DNS server, a control plane node, a transfer worker, the host agent or the load test.
 //!
-//! The programs share most of their code, so one executable is smaller than seven, links faster and cannot be partially installed.
+//! The programs share most of their code, so one executable is smaller than eight, links faster and cannot be partially installed.
 
 mod pages;
 
@@ -22,6 +22,7 @@ fn main() -> ExitCode {
             Some("bulkhead-router") => (c"bulkhead-router", bulkhead_router::command::main),
             Some("bulkhead-dns") => (c"bulkhead-dns", bulkhead_dns::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
+            Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_control_plane::worker::program::main),
             Some("bulkhead-host") => (c"bulkhead-host", bulkhead_control_plane::agent::program::main),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", command_line),

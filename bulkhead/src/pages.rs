@@ -4,7 +4,7 @@ use clap::{Command, CommandFactory as _};
 use clap_complete::{Shell, generate_to};
 use std::{fs, io, path::Path};
 
-fn programs() -> [Command; 7] {
+fn programs() -> [Command; 8] {
     [
         bulkhead_cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
@@ -12,6 +12,7 @@ fn programs() -> [Command; 7] {
         bulkhead_dns::command::Arguments::command(),
         bulkhead_control_plane::program::Arguments::command(),
         bulkhead_control_plane::agent::program::Arguments::command(),
+        bulkhead_control_plane::worker::program::Arguments::command(),
         bulkhead_loadtest::command::Arguments::command(),
     ]
 }

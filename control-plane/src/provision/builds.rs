@@ -22,8 +22,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const NAMES: [&str; 5] =
-    ["bulkhead-cell", "bulkhead-router", "bulkhead-dns", "bulkhead-control-plane", "bulkhead-loadtest"];
+const NAMES: [&str; 6] = [
+    "bulkhead-cell",
+    "bulkhead-router",
+    "bulkhead-dns",
+    "bulkhead-control-plane",
+    "bulkhead-worker",
+    "bulkhead-loadtest",
+];
 
 /// The build and the formats of a program (`bulkhead about`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -146,12 +152,17 @@ impl Arrival {
         if id(&found) != id(&build) {
             return Err(HostError::Build { build, why: format!("the received program is build {found}") });
         }
-        let named = || -> io::Result<()> {
-            NAMES.iter().try_for_each(|name| symlink("bulkhead", temporary.join(name)))?;
-            durable::publish(&temporary, &dir)
-        };
-        named().map_err(at(&dir))
+        add_names(&temporary)?;
+        durable::publish(&temporary, &dir).map_err(at(&dir))
     }
+}
+
+/// Links the missing program names in a build's directory. An older build that installed it did not know all of them.
+pub fn add_names(dir: &Path) -> Result<(), HostError> {
+    NAMES.iter().try_for_each(|name| match symlink("bulkhead", dir.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        linked => linked.map_err(at(dir)),
+    })
 }
 
 /// Opens the running program, for [`install_own`].

@@ -22,7 +22,7 @@ pub trait Programs: Send + Sync {
     /// Whether this process has run for so long that it has heard of every machine that reports.
     fn has_listened(&self) -> bool;
 
-    /// All nodes, routers and control planes, without what only they know: whether they are ready. `build` is that of the rollout.
+    /// All nodes, routers, control planes and workers, without what only they know: whether they are ready. `build` is that of the rollout.
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError>;
 
     /// Carries out what the record says. Called in every pass.
@@ -35,6 +35,8 @@ pub enum Group {
     Cell(CellId),
     Routers,
     ControlPlane,
+    /// Transfer workers have no wave, because older builds must be able to read the rollout. Workers are upgraded after the last wave.
+    Workers,
 }
 
 /// A process of the fleet, as its provisioner and the process itself describe it.

@@ -24,7 +24,7 @@ pub fn processes(
         Group::Cell(id) => cells.iter().any(|(known, cell)| {
             known == id && rules::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
         }),
-        Group::Routers | Group::ControlPlane => true,
+        Group::Routers | Group::ControlPlane | Group::Workers => true,
     });
     Ok(all)
 }

@@ -34,6 +34,7 @@ pub enum Role {
     ControlPlane,
     Router,
     Dns,
+    Worker,
     Cell,
 }
 

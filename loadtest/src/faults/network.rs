@@ -201,7 +201,7 @@ fn run(program: &str, arguments: &str) -> anyhow::Result<()> {
 pub(super) fn wrap(network: Network, binaries: &std::path::Path, directory: PathBuf) -> anyhow::Result<PathBuf> {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::create_dir_all(&directory)?;
-    for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router"] {
+    for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router", "bulkhead-worker"] {
         std::fs::hard_link(binaries.join(name), directory.join(name)).with_context(|| format!("linking {name}"))?;
     }
     let script = directory.join("bulkhead-cell");

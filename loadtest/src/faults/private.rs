@@ -212,7 +212,8 @@ impl PrivateCluster {
 
     async fn check_power(&self) -> anyhow::Result<()> {
         let Some(power) = &self.power else { return Ok(()) };
-        for row in self.cluster.list().await? {
+        // Workers store nothing.
+        for row in self.cluster.list().await?.iter().filter(|row| row.role != super::cluster::Role::Worker) {
             power.covers(&row.name, &row.data()?)?;
         }
         Ok(())

@@ -140,7 +140,7 @@ async fn part(site: &Site, own: usize) -> anyhow::Result<()> {
     for ListedProcess { role, pid, .. } in site.cluster.list().await?.into_iter().filter(|row| row.alive) {
         let Some(pid) = pid else { continue };
         match role {
-            Role::Router | Role::Dns | Role::ControlPlane => machine::run_on(pid, 0..own)?,
+            Role::Router | Role::Dns | Role::Worker | Role::ControlPlane => machine::run_on(pid, 0..own)?,
             Role::Cell => machine::run_on(pid, own..cores)?,
         }
     }
@@ -166,7 +166,7 @@ impl Used {
                 Role::Router => "router",
                 Role::Dns => "dns",
                 Role::Cell => "nodes",
-                Role::ControlPlane => "control plane",
+                Role::Worker | Role::ControlPlane => "control plane",
             };
             *used.entry(who).or_default() += pid.map_or(0, millis);
         }

@@ -27,8 +27,8 @@ pub const CASES: &[Case] = &[
 /// Processes report every 30 to 90 s, and at their start.
 const REPORTED_WITHIN: Duration = Duration::from_secs(120);
 
-/// The internal listeners: two of the control plane, one of the router, and three on each of six nodes.
-const LISTENERS: usize = 2 + 1 + 3 * 6;
+/// The internal listeners: two of the control plane, one each of the router and the worker, and three on each of six nodes.
+const LISTENERS: usize = 2 + 2 + 3 * 6;
 
 async fn strangers(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let (site, scratch) = (&fleet.site, fleet.scratch());
@@ -63,7 +63,8 @@ async fn strangers(fleet: &Fleet) -> anyhow::Result<Verdict> {
 
 async fn certificates(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let cluster = &fleet.site.cluster;
-    let processes = cluster.list().await?.len();
+    // Workers do not report their certificates.
+    let processes = cluster.list().await?.iter().filter(|row| row.role != Role::Worker).count();
     let mut tls = Value::Null;
     let is_known = clock::wait_until(REPORTED_WITHIN, async || {
         let status = cluster.command(&["status", "--json"]).await.unwrap_or_default();

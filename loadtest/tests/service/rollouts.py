@@ -63,7 +63,7 @@ def another_build(number):
     with open(programs / "bulkhead", "r+b") as program:
         program.seek(program.read(1 << 20).index(bytes.fromhex(OWN[-12:])))
         program.write(bytes.fromhex(named(number)[-12:]))
-    for name in ["cell", "router", "control-plane"]:
+    for name in ["cell", "router", "control-plane", "worker"]:
         (programs / f"bulkhead-{name}").symlink_to("bulkhead")
     yield str(programs)
     shutil.rmtree(programs)
@@ -251,14 +251,19 @@ def supervised():
         status = json.loads(command("--json", "rollout", "status", fails=None) or "{}")
         return {build: len(names) for build, names in status.get("builds", {}).items()}
 
-    with supervisor(LEADER, "control-plane.toml"), supervisor("router-1", "router.toml"), another_build(1) as programs:
-        until("all five servers report", lambda: counts() == {OWN: 5})
+    with (
+        supervisor(LEADER, "control-plane.toml"),
+        supervisor("router-1", "router.toml"),
+        supervisor("worker-1", "worker.toml"),
+        another_build(1) as programs,
+    ):
+        until("all six servers report", lambda: counts() == {OWN: 6})
         with tenants():
             command("rollout", "start", "--build", programs, "--bake-seconds", "0", "--requests", "10")
-            equal(counts(), {named(1): 5})
+            equal(counts(), {named(1): 6})
             assert "removing the temporary cell" in command("operation", "show", str(rollout()["operation"]))
             command("rollout", "rollback")
-            equal(counts(), {OWN: 5})
+            equal(counts(), {OWN: 6})
 
 
 def downgrade():

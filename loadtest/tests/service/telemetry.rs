@@ -63,7 +63,7 @@ fn spans_all(places: &BTreeSet<String>) -> bool {
 /// Configures the router and the nodes to export to the collector, and restarts them.
 async fn export_to(fleet: &Fleet, collector: SocketAddr) -> anyhow::Result<()> {
     let rows = fleet.cluster().list().await?;
-    let traced: Vec<&ListedProcess> = rows.iter().filter(|row| row.role != Role::ControlPlane).collect();
+    let traced: Vec<&ListedProcess> = rows.iter().filter(|row| matches!(row.role, Role::Router | Role::Cell)).collect();
     for row in &traced {
         let position = row.argv.iter().position(|argument| argument == "--config").context("no --config")?;
         let file = Path::new(row.argv.get(position + 1).context("--config names no file")?);

@@ -110,7 +110,7 @@ async fn provision_by_terraform(cluster: &Cluster, machines: &Machines) -> anyho
 
     let file = at("control-plane.toml");
     let mut config: toml::Table = fs::read_to_string(&file)?.parse()?;
-    let processes = cluster.list().await?;
+    let processes = cluster.of(Role::Cell, None).await?;
     let ports = processes.iter().flat_map(|row| row.addresses.values()).map(SocketAddr::port);
     let fleet = format!(
         "{{ \"fleet\": {{ \"control_plane\": {}, \"program\": {:?}, \"machines\": {:?}, \"secrets\": {:?}, \"port\": {} }} }}",

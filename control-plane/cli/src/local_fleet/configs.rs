@@ -174,7 +174,7 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     // Written before the port file, whose existence means that the fleet was set up.
     replace(&layout.control_planes_file(), &format!("{}\n", layout.control_planes))?;
     replace(&layout.port_file(), &format!("{}\n", layout.port))?;
-    for token in ["admin.token", "machine.token", "peer.token", "certify.key"] {
+    for token in ["admin.token", "machine.token", "worker.token", "peer.token", "certify.key"] {
         write_once(&layout.file(token), || secrets::token(rng))?;
     }
     let restore_days = restore_days(layout);
@@ -247,7 +247,7 @@ fn restore_days(layout: &Layout) -> Option<i64> {
 }
 
 /// Whether processes may speak plain HTTP on other addresses than loopback: those are in networks of this machine.
-fn is_plain(layout: &Layout) -> bool {
+pub fn is_plain(layout: &Layout) -> bool {
     !layout.host.is_loopback() && layout.tls().is_none()
 }
 

@@ -180,6 +180,16 @@ impl Layout {
         self.file("dns.toml").is_file().then(|| self.spec(Role::Dns, "dns", "bulkhead-dns", listeners))
     }
 
+    /// The ports that the worker may use, in order of preference. The first is taken only in a fleet with eleven cells.
+    pub fn worker_ports(&self) -> impl Iterator<Item = u16> {
+        [self.port + PORTS - 2].into_iter().chain(self.port + PORTS..=u16::MAX)
+    }
+
+    /// How the transfer worker is started.
+    pub fn worker(&self, admin: SocketAddr) -> Spec {
+        self.spec(Role::Worker, "worker", "bulkhead-worker", addresses([("admin", admin)]))
+    }
+
     fn spec(
         &self,
         role: Role,

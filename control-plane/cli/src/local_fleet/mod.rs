@@ -15,6 +15,7 @@ mod place;
 mod probe;
 mod up;
 mod upgrade;
+mod worker;
 
 pub use console::console;
 pub use down::down;

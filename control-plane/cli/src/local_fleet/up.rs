@@ -7,7 +7,7 @@ use super::{
     dns,
     env_file::Credentials,
     layout::Layout,
-    moved, place, probe, upgrade,
+    moved, place, probe, upgrade, worker,
 };
 use crate::{
     CliError, Connection, Output, Wait,
@@ -77,16 +77,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     // No further cells by default for tests: their fleets have little room, and they count the cells.
     let floor_percent = wanted.floor.unwrap_or(if uncertified { 0 } else { FLOOR_PERCENT });
-    if wanted.mutual_tls {
-        certificates::make(&layout, &env.clock)?;
-    }
-    if wanted.tls && certificates::for_clients(&layout.data).is_none() {
-        let router = Processes::new(layout.file("run")).find(&layout.router().name)?;
-        if router.is_some_and(|run| run.is_alive()) {
-            return Err(DevError::RunsWithoutTls { data: layout.data }.into());
-        }
-        certificates::make_for_clients(&layout, &env.clock)?;
-    }
+    make_certificates(&layout, &wanted, &env)?;
     place::not_elsewhere(&layout, &env.clock).await?;
     moved::adopt(&layout)?;
     dns::configure(&layout, wanted.dns)?;
@@ -101,6 +92,9 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     let control_planes = fleet.layout.control_planes();
     let mut specs: Vec<Spec> = control_planes.iter().map(|one| fleet.layout.control_plane(one)).collect();
     specs.extend([fleet.layout.router()].into_iter().chain(fleet.layout.dns()));
+    if fleet.processes.find(worker::NAME)?.is_some() {
+        specs.push(worker::configure(&fleet.layout, &fleet.processes)?);
+    }
     // Check all ports first, so that a conflict does not leave only some of these processes running.
     specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
     for spec in specs {
@@ -129,8 +123,23 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     } else {
         fleet.serves(&credentials).await?;
     }
+    fleet.worker_ready(&api).await?;
     let console = console::link(&fleet.layout, &api).await;
     Ok(report(&fleet.layout, &credentials, &cells, console))
+}
+
+fn make_certificates(layout: &Layout, wanted: &UpOptions, env: &Env) -> Result<(), CliError> {
+    if wanted.mutual_tls {
+        certificates::make(layout, &env.clock)?;
+    }
+    if wanted.tls && certificates::for_clients(&layout.data).is_none() {
+        let router = Processes::new(layout.file("run")).find(&layout.router().name)?;
+        if router.is_some_and(|run| run.is_alive()) {
+            return Err(DevError::RunsWithoutTls { data: layout.data.clone() }.into());
+        }
+        certificates::make_for_clients(layout, &env.clock)?;
+    }
+    Ok(())
 }
 
 /// The options of `dev up`.
@@ -222,6 +231,24 @@ impl Fleet {
             self.ready(&self.layout.control_plane(&one), one.api).await?;
         }
         Ok(())
+    }
+
+    /// Adds the transfer worker if the fleet has none yet, and waits until it has reached the control plane.
+    async fn worker_ready(&self, api: &Connection) -> Result<(), CliError> {
+        let spec = worker::configure(&self.layout, &self.processes)?;
+        if self.processes.find(worker::NAME)?.is_none() {
+            // After a rollback, a build without the role could not read the worker's run file.
+            let rollout = api.call(rollouts::STATUS).await?.rollout;
+            if rollout.is_some_and(|rollout| rollout.has_new_format && rollout.on_trial().is_some()) {
+                return Ok(());
+            }
+            if !Path::new(&spec.argv[0]).is_file() {
+                eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
+                return Ok(());
+            }
+            self.processes.start(&spec, Hold::Lift)?;
+        }
+        self.ready(&spec, spec.addresses["admin"]).await
     }
 
     /// Upgrades the fleet to this build and returns the updated cells.

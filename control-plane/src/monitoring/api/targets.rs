@@ -27,5 +27,8 @@ pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
             all.push(target(node.admin, &labels));
         }
     }
+    for (_, worker) in read::workers::all(&cx.directory.local_view())? {
+        all.push(target(worker.admin, &[role("worker")]));
+    }
     Ok(Json(all))
 }

@@ -80,12 +80,12 @@ impl Local {
         Self { config, processes, surroundings, restarts: Mutex::default(), directory, env }
     }
 
-    /// Starts routers of this machine that have ended, unless an operator stopped them.
+    /// Starts the routers and transfer workers of this machine that have ended, unless an operator stopped them.
     ///
     /// # Errors
     /// When one cannot be started.
     pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
-        for run in self.processes.list()?.into_iter().filter(|run| run.role == Role::Router) {
+        for run in self.processes.list()?.into_iter().filter(|run| matches!(run.role, Role::Router | Role::Worker)) {
             let (name, now) = (run.name.clone(), self.env.clock.now());
             if run.is_alive() {
                 self.restarts.lock().alive(&name, now);
@@ -93,7 +93,7 @@ impl Local {
                 && self.restarts.lock().may_start(&name, now)
                 && self.processes.revive(run)? == Started::Now
             {
-                tracing::warn!(name, "restarted the router after it exited");
+                tracing::warn!(name, "restarted the process after it exited");
             }
         }
         Ok(())

@@ -40,7 +40,9 @@ impl Local {
             for run in processes.list()?.into_iter().filter(|run| !run.starts_below(&home.file("builds"))) {
                 let Some(running) = run.running() else { continue };
                 if builds::install_running(&home, &running)? {
-                    processes.set_programs(&run.name, &builds::dir(&home, &running.build)?)?;
+                    let dir = builds::dir(&home, &running.build)?;
+                    builds::add_names(&dir)?;
+                    processes.set_programs(&run.name, &dir)?;
                 }
             }
             Ok(())
@@ -82,6 +84,7 @@ impl Programs for Local {
             let group = match run.role {
                 Role::Cell => Group::Cell(run.cell.clone()?),
                 Role::Router => Group::Routers,
+                Role::Worker => Group::Workers,
                 Role::ControlPlane => Group::ControlPlane,
                 Role::Dns | Role::Certification => return None,
             };

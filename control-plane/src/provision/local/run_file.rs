@@ -30,6 +30,7 @@ pub enum Role {
     ControlPlane,
     Router,
     Dns,
+    Worker,
     Cell,
     /// A load test that certifies a cell.
     Certification,

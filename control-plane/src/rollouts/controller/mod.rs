@@ -78,7 +78,8 @@ impl Roller {
         }
         let view = self.cx.directory.view().await?;
         let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
-        let (cells, hosts) = (read::cells(&view)?, read::hosts::hosts(&view)?);
+        let (cells, hosts) =
+            if rollout.is_under_way() { (read::cells(&view)?, read::hosts::hosts(&view)?) } else { Default::default() };
         drop(view);
         // A build that cannot be started must still be rolled back.
         let programs = &*self.cx.provisioner.programs;
@@ -129,6 +130,9 @@ impl Roller {
                 (process.is_ready, process.is_whole) = (status.ready, status.missing_copies == Some(0));
                 process.is_leader = status.leader == Some(process.node);
             }
+        } else if process.group == Group::Workers && process.is_ready {
+            // The host has reported this. An existing firewall may block the port of its worker.
+            process.is_whole = true;
         } else {
             (process.is_ready, process.is_whole) = (is_ready(&self.cx.cells.s3_client(), process.admin).await, true);
             process.is_leader = process.group == Group::ControlPlane && process.node == self.cx.node;

@@ -131,8 +131,11 @@ impl Facts<'_> {
         self.cells.iter().find(|(known, _)| known == id).map(|(_, cell)| cell)
     }
 
+    /// A worker does not wait for other workers, because its jobs can resume later.
     fn peers(&self, of: &Process) -> impl Iterator<Item = &Process> {
-        self.processes.iter().filter(move |other| other.group == of.group && other.name != of.name)
+        self.processes
+            .iter()
+            .filter(move |other| of.group != Group::Workers && other.group == of.group && other.name != of.name)
     }
 
     /// Why a process cannot be restarted now.
@@ -226,7 +229,7 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     if let Some(busy) = facts.busy {
         return Next::Wait(format!("waiting for {busy}"));
     }
-    // After the last wave come those that have joined the fleet meanwhile.
+    // After the last wave come the workers, and the processes that have joined the fleet meanwhile.
     let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
     let left = members().filter(|process| !process.runs(&rollout.build) && !rollout.has_reached(&process.name));
     // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
@@ -294,7 +297,7 @@ fn bake(rollout: &BuildRollout, facts: &Facts<'_>, wave: &Wave) -> Next {
     Next::Bake(match &one.group {
         Group::Cell(cell) => Some(cell.clone()),
         Group::Routers => facts.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone()),
-        Group::ControlPlane => None,
+        Group::ControlPlane | Group::Workers => None,
     })
 }
 

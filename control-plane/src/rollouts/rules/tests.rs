@@ -264,3 +264,21 @@ fn a_new_cell_that_fails_is_removed_and_no_other_gets_the_build() {
     world.step();
     assert_eq!((world.next(), world.restarted.len()), (Next::Remove(id("trial-1")), 0));
 }
+
+#[test]
+fn workers_are_upgraded_last_and_rolled_back_first_without_waiting_for_each_other() {
+    let mut world = World::new();
+    let worker = |name: &str| Process { name: name.into(), group: Group::Workers, ..world.processes[1].clone() };
+    let workers = [worker("w-1"), worker("w-2")];
+    world.processes.extend(workers);
+    world.until(|world| world.rollout.waves.is_empty());
+    for name in ["w-1", "w-2"] {
+        world.process(name).is_ready = false;
+    }
+    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("w-1")));
+    (0..20).for_each(|_| world.step());
+    assert_eq!(world.rollout.state, RolloutState::Done);
+    world.rollout.state = RolloutState::RollingBack { why: "requested".into() };
+    (0..20).for_each(|_| world.step());
+    assert_eq!(world.restarted[12..16], ["w-1", "w-2", "w-2", "w-1"]);
+}

@@ -1,0 +1,8 @@
+//! `bulkhead-worker`: a transfer worker.
+
+#[path = "../other_name.rs"]
+mod other_name;
+
+fn main() -> std::process::ExitCode {
+    other_name::start()
+}
