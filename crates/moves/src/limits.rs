@@ -11,7 +11,7 @@ pub const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent chunk transfers without a window. Small chunks get more concurrency, up to the byte limit, to hide latency between regions.
 pub const CHUNKS_AT_ONCE: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CHUNK_BYTES_AT_ONCE: u64 = 2 << 20;
-/// Bytes of chunks that a job has in flight at first and while a cell is busy, and at most. One chunk is always allowed.
+/// Bytes of chunks that a job has in flight at first, and at most. One chunk is always allowed.
 pub const JOB_WINDOW_FIRST: u64 = 4 << 20;
 pub const JOB_WINDOW_BYTES: u64 = 64 << 20;
 /// Bytes of chunks that a worker has in flight between two cells, from or to one cell, and in total.

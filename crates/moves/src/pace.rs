@@ -4,8 +4,9 @@
 //! the next kind, so a cell that hangs leaves room for all other pairs. A job queues one chunk at a time, so waiting jobs take turns.
 
 use crate::limits::{
-    BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET, CELL_WINDOW_BYTES, JOB_CHUNK_WEIGHT_MIN,
-    JOB_WINDOW_BYTES, JOB_WINDOW_FIRST, PAIR_WINDOW_BYTES, RATE_BURST, SHARED_CHUNK_WEIGHT_MIN, WORKER_WINDOW_BYTES,
+    BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET, CELL_WINDOW_BYTES, CHUNKS_AT_ONCE,
+    JOB_CHUNK_WEIGHT_MIN, JOB_WINDOW_BYTES, JOB_WINDOW_FIRST, PAIR_WINDOW_BYTES, RATE_BURST, SHARED_CHUNK_WEIGHT_MIN,
+    WORKER_WINDOW_BYTES,
 };
 use bulkhead_model::CellId;
 use bulkhead_service::env::Clock;
@@ -62,6 +63,8 @@ struct Flow {
     in_flight: u64,
     /// Grows while chunks are fast, and shrinks long before they would time out.
     limit: u64,
+    /// The limit while a cell is busy. Allows a few chunks of any size, so that the copy can still catch up.
+    busy_limit: u64,
     is_busy: bool,
     /// When the rate limit allows all bytes so far.
     due: Option<Instant>,
@@ -69,7 +72,7 @@ struct Flow {
 
 impl Default for Flow {
     fn default() -> Self {
-        Self { in_flight: 0, limit: JOB_WINDOW_FIRST, is_busy: false, due: None }
+        Self { in_flight: 0, limit: JOB_WINDOW_FIRST, busy_limit: JOB_WINDOW_FIRST, is_busy: false, due: None }
     }
 }
 
@@ -118,7 +121,7 @@ impl Window {
         let mut flow = self.job.flow.lock();
         flow.is_busy = is_busy && !self.job.is_urgent;
         if flow.is_busy {
-            flow.limit = flow.limit.min(JOB_WINDOW_FIRST);
+            flow.limit = flow.limit.min(flow.busy_limit);
         }
         flow.is_busy
     }
@@ -175,6 +178,7 @@ impl Pace {
         }
         let mut flow = job.flow.lock();
         flow.in_flight += weight;
+        flow.busy_limit = (weight * *CHUNKS_AT_ONCE.start() as u64).clamp(flow.busy_limit, JOB_WINDOW_BYTES);
         let load = flow.in_flight;
         InFlight { pace: self.clone(), weight, load, began: self.clock.now(), is_stored: false, _permits: permits }
     }
@@ -207,7 +211,7 @@ impl Drop for InFlight {
             flow.limit = flow.limit.min(load * 2).saturating_sub(self.weight * 2).max(self.weight);
         } else if self.is_stored && took < CALL_TIME_TARGET && flow.limit <= load * 2 {
             let most = if flow.is_busy { 0 } else { self.pace.bytes_per_second };
-            flow.limit = (flow.limit + self.weight).min(most.clamp(JOB_WINDOW_FIRST, JOB_WINDOW_BYTES));
+            flow.limit = (flow.limit + self.weight).min(most.clamp(flow.busy_limit, JOB_WINDOW_BYTES));
         }
         flow.in_flight -= self.weight;
         job.finished.notify_one();

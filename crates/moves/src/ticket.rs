@@ -6,6 +6,7 @@
 
 use crate::{
     backup::BackupKey,
+    batch::{ExportPages, ImportPages, Stage},
     call::{self, Call, Failure},
     damage::DamageCall,
     rescue,
@@ -63,12 +64,15 @@ impl Grant {
             Call::Sum | Call::Prove => exports || imports || backs_up || restores,
             Call::ReadChunk { .. } => exports || backs_up || matches!(self, Self::SendReplicas | Self::SendUnsent),
             Call::WriteChunk { .. } | Call::Commit { .. } => imports || restores || stores_objects,
-            Call::Export { follower, .. } | Call::ExportProven { follower, .. } => {
+            Call::Export { follower, .. }
+            | Call::ExportProven { follower, .. }
+            | Call::ExportPages(ExportPages { follower, .. }) => {
                 matches!(self, Self::Export { follower: granted } if granted == follower)
             }
-            Call::Import { began, .. } | Call::Undo(UndoCall::Import { began, .. }) => {
-                *self == Self::Import { began: *began }
-            }
+            Call::Import { began, .. }
+            | Call::Stage(Stage { began, .. })
+            | Call::ImportPages(ImportPages { began, .. })
+            | Call::Undo(UndoCall::Import { began, .. }) => *self == Self::Import { began: *began },
             Call::Lag { .. } | Call::Undo(UndoCall::Export { .. }) => exports,
             Call::Undo(UndoCall::Status) => exports || imports,
             Call::Canary(_) => imports,

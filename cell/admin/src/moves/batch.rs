@@ -2,7 +2,7 @@
 //!
 //! Staging only predicts which blobs a page will need. The page is translated again when its turn comes, and asks for any blob that is missing.
 
-use super::{Moves, arrivals::Arrival, error::MoveError, export::Parcel, receive::Onto, translate};
+use super::{Moves, arrivals::Arrival, error::MoveError, export::Parcel, receive::Onto, secrets::Message, translate};
 use bulkhead_cell_index::{command::Refusal, format, record::BlobId, residence, view::IndexView};
 use bulkhead_cell_limits::moves::{BATCH_BYTES, BATCH_TIME, STAGED_BLOBS_MAX};
 use bulkhead_model::{AccountId, raw_space::WriteKind};
@@ -48,7 +48,7 @@ impl Moves {
             }
             let version = this.cell.index.replica().version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
-                let parcel: Parcel = format::decode(page)?;
+                let parcel: Parcel = format::decode(this.key.verify(Message::Page, page)?)?;
                 if parcel.page.formats().max() > Some(version) {
                     break;
                 }
@@ -86,7 +86,7 @@ impl Moves {
         let until = self.cell.env.clock.now() + BATCH_TIME;
         let (mut from, mut imported) = (call::decode::<residence::Position>(&position)?, None);
         for (count, page) in (1_usize..).zip(pages) {
-            let parcel: Parcel = format::decode(&page)?;
+            let parcel: Parcel = format::decode(self.key.verify(Message::Page, &page)?)?;
             let onto = Onto { from: std::mem::replace(&mut from, parcel.page.position.clone()), staged };
             let step = step.saturating_add(count as u64);
             let receipt = match self.receive_onto(account, (began, step), parcel, Some(onto)).await {

@@ -46,7 +46,17 @@ pub async fn page(
 ) -> Result<Transferred, Failure> {
     is_copy(target, began, &status)?;
     let export = Call::Export { follower: target.follower(), position: status.position.clone() };
-    import((source, target), began, status, source.call(&export).await?, pace).await
+    match source.call(&export).await {
+        Err(failure @ Failure::Permanent(_)) => {
+            // Another worker may have advanced the copy, and let the source trim its feed beyond `status`.
+            let now = target.status().await?;
+            if now.position == status.position {
+                return Err(failure);
+            }
+            Ok(Transferred { has_caught_up: false, is_busy: now.is_busy, status: now })
+        }
+        first => import((source, target), began, status, first?, pace).await,
+    }
 }
 
 fn is_copy(target: &Link, began: Epoch, status: &Status) -> Result<(), Failure> {

@@ -142,7 +142,8 @@ impl<'r> Run<'r> {
         let batch: Batch = match self.source.call(&Call::ExportPages(export)).await {
             // An older source would trim its feed up to the position that it exports from.
             Err(failure) if failure.is_unreadable() => return Ok(None),
-            batch => batch?,
+            // Only an export from the copy's own position can show that the copy is too far behind.
+            batch => batch.map_err(|failure| Failure::Transient(failure.to_string()))?,
         };
         self.note_busy(batch.pages.iter().any(|page| page.is_busy));
         let staged = self.stage(batch).await?;

@@ -1,5 +1,6 @@
 //! Round trips between two cells in one process. Each has a real index, chunk stores on simulated disks, and keys of its own.
 
+mod batches;
 mod discards;
 mod objects;
 mod pages;

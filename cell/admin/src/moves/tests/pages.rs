@@ -59,10 +59,13 @@ async fn a_page_is_imported_only_when_all_its_chunks_have_arrived_intact() {
 }
 
 #[tokio::test]
-async fn a_page_that_is_offered_again_replaces_the_one_that_waits() {
+async fn new_pages_replace_only_the_one_that_has_been_idle_longest() {
     let (source, target) = Cell::pair().await;
     let (abandoned, _) = offer(&source, &target).await;
     let (import, blobs) = offer(&source, &target).await;
+    for _ in 1..bulkhead_cell_limits::moves::PAGE_ARRIVALS_MAX {
+        offer(&source, &target).await;
+    }
     let (blob, index, chunk) = source.chunks(&blobs).await.expect("readable").swap_remove(0);
     assert!(target.call::<()>(Call::WriteChunk { import: abandoned, blob, index, chunk }).await.is_err());
     assert_eq!(target.complete(&source, Receipt::Needs { import, blobs }).await, 3);
