@@ -23,7 +23,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-dedup bench-disks certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -92,6 +92,10 @@ bench-disks: build ## measure throughput with one and six throttled disks per no
 
 bench-coding: build ## measure the disk space, read rate and CPU time of erasure coding on private clusters
 	@$(LOADTEST) coding
+
+bench-transfers: build ## measure a standby's first copy with 100 ms between regions (PREVIOUS=DIR also measures the programs in DIR)
+	@.ci/clients
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/tests/benchmarks/transfers.py $(BIN) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
 bench-dedup: build ## measure deduplication, archives and copies on private clusters (PARTS='sizes put get restic'; PARTS=--help lists all)
 	@.ci/clients
