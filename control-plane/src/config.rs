@@ -232,7 +232,7 @@ blueprint = "dev"
 [moves]
 keep_days = 7
 at_once = 4
-bytes_per_second = 67108864
+bytes_per_second = 268435456
 automatic = false
 
 [workers]

@@ -41,7 +41,7 @@ pub struct MovesConfig {
 
 impl Default for MovesConfig {
     fn default() -> Self {
-        Self { keep_days: 7, at_once: 4, bytes_per_second: 64 << 20, automatic: false }
+        Self { keep_days: 7, at_once: 4, bytes_per_second: 256 << 20, automatic: false }
     }
 }
 
