@@ -335,7 +335,7 @@ fn start_jobs(
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));
     }
     if let Some(hosts) = provisioner.hosts() {
-        cx.control(KeepHosts { cx: cx.clone(), hosts: Arc::clone(hosts) });
+        cx.control(KeepHosts::new(cx.clone(), Arc::clone(hosts)));
     }
     cx.control_cells(CellKeeper::new(directory, cells, provisioner, certifier, env));
 }

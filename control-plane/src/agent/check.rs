@@ -163,7 +163,9 @@ fn free_ports(roles: Roles) -> Line {
     let mut needed = ports::NODES.concat();
     needed.extend([ports::ENDPOINT, ports::ENDPOINT_TLS]);
     needed.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
-    needed.extend([ports::API, ports::PEER, ports::ENROLMENT].into_iter().filter(|_| roles.control_plane));
+    needed.extend(
+        [ports::API, ports::PEER, ports::ENROLMENT, ports::WORKER_ADMIN].into_iter().filter(|_| roles.control_plane),
+    );
     needed.sort_unstable();
     let is_taken = |port: &u16| {
         let is_in_use =

@@ -8,7 +8,7 @@ use crate::{
         hosts::{
             error::HostError,
             home::{self, Home, Identity},
-            wire::{CONTROL_PLANE, FleetSecret, NodeSetup, Orders, ROUTER, ports},
+            wire::{CONTROL_PLANE, FleetSecret, NodeSetup, Orders, ROUTER, WORKER, WorkerSetup, ports},
         },
         local::{
             addresses,
@@ -120,6 +120,28 @@ impl Configs<'_> {
             ..self.spec(Role::Router)
         };
         self.service("router", spec, self.home.file("router.toml"), config, admin)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
+    pub fn worker(&self, setup: &WorkerSetup) -> Result<Service, HostError> {
+        let admin = self.own(ports::WORKER_ADMIN);
+        let mut config = toml! {
+            name = (self.identity.name.as_str())
+            admin = (admin.to_string())
+            control_plane = (texts(&self.apis()))
+            token_file = (text(&self.home.worker_token()))
+        };
+        // A control plane node that is located in another region declares that region for its whole host.
+        let declared = read_table(&self.overrides.join("control-plane.toml"))?;
+        let declared = declared.and_then(|config| config.get("workers")?.get("region").cloned());
+        config.extend(setup.region.clone().map(Value::from).or(declared).map(|region| ("region".to_owned(), region)));
+        let spec = Spec {
+            name: WORKER.into(),
+            addresses: addresses([("admin", admin)]),
+            log: self.home.file("worker.log"),
+            ..self.spec(Role::Worker)
+        };
+        self.service("worker", spec, self.home.file("worker.toml"), config, admin)
     }
 
     pub fn node(&self, which: &NodeRef, setup: &NodeSetup) -> Result<Service, HostError> {

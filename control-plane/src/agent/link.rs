@@ -1,5 +1,6 @@
 //! The host's client of the control plane. Reports to every node, accepts orders from any of them, and downloads builds.
 
+use super::report;
 use crate::{
     limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
     provision::{
@@ -18,7 +19,7 @@ use bulkhead_service::{
     client::{Client, ClientError, full},
     tls::x509,
 };
-use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures::future::join_all;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use std::{
@@ -34,33 +35,23 @@ pub struct Link {
 }
 
 impl Link {
-    /// Reports, and passes on the first answer as soon as it is there. Each is read linearizably, so none is older than one of the round before.
-    ///
-    /// # Errors
-    /// Why no node has answered.
-    pub async fn report(&self, to: &[IpAddr], report: &Report, mut take: impl FnMut(Answer)) -> Result<(), String> {
-        let call = |to: &IpAddr| {
-            let to = SocketAddr::new(*to, ports::API);
-            self.client.json::<_, Answer>(Method::POST, to, "/v1/host/report", Some(report), CALL_TIMEOUT)
-        };
-        let (mut calls, mut result) = (to.iter().map(call).collect::<FuturesUnordered<_>>(), Err(String::new()));
-        while let Some(answer) = calls.next().await {
-            match answer {
-                _ if result.is_ok() => {}
-                Ok(answer) => {
-                    take(answer);
-                    result = Ok(());
-                }
-                Err(ClientError::Refused { status: StatusCode::UNAUTHORIZED, .. }) => {
-                    result = Err(
-                        "the control plane does not know this host; if its directory was lost, invite the host again"
-                            .into(),
-                    );
-                }
-                Err(error) => result = Err(error.to_string()),
+    /// Sends a report, as described for [`report::round`].
+    pub async fn report(
+        &self,
+        to: &[IpAddr],
+        report: &Report,
+        is_outdated: impl Fn() -> bool,
+        take: impl FnOnce(Answer),
+    ) -> Option<Result<(), String>> {
+        let nodes: Vec<_> = to.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        let call = |to| self.client.json(Method::POST, to, "/v1/host/report", Some(report), report::TIMEOUT);
+        let result = report::round(&nodes, call, is_outdated, take).await?;
+        Some(result.map_err(|error| match error {
+            ClientError::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
+                "the control plane does not know this host; if its directory was lost, invite the host again".into()
             }
-        }
-        result
+            error => error.to_string(),
+        }))
     }
 
     /// Stores what an answer has that is new.

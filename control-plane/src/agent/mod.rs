@@ -16,6 +16,7 @@ mod endpoint;
 pub(crate) mod link;
 pub mod machine;
 pub mod program;
+mod report;
 pub mod runner;
 #[cfg(test)]
 mod runner_tests;

@@ -9,6 +9,7 @@ use crate::{
             wire::{Answer, Orders, Report},
         },
         local::files::private_dir,
+        reports::Measured as _,
     },
 };
 use anyhow::Context as _;
@@ -33,7 +34,7 @@ pub struct Arguments {
     /// The host's data directory.
     #[arg(long, default_value = home::DEFAULT)]
     data: PathBuf,
-    /// Directory containing configuration overrides: `router.toml`, `cell.toml`, `endpoint.toml` and
+    /// Directory containing configuration overrides: `router.toml`, `cell.toml`, `endpoint.toml`, `worker.toml` and
     /// `control-plane.toml`.
     #[arg(long, default_value = "/etc/bulkhead/host.d")]
     overrides: PathBuf,
@@ -116,22 +117,29 @@ async fn carry_out(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
 }
 
 async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
-    let mut failure = None;
+    let (mut failure, mut tag) = (None, None);
+    let current = || {
+        let shared = shared.lock();
+        let mut report = shared.report.clone()?;
+        report.troubles.extend(shared.fetch_trouble.clone());
+        Some(report)
+    };
     loop {
-        sleep(REPORT_INTERVAL).await;
-        let (known, report, trouble) = {
-            let shared = shared.lock();
-            (shared.orders.clone(), shared.report.clone(), shared.fetch_trouble.clone())
+        let known = shared.lock().orders.clone();
+        let Some(report) = current() else {
+            sleep(REPORT_INTERVAL).await;
+            continue;
         };
-        let Some(mut report) = report else { continue };
-        report.troubles.extend(trouble);
-        report.certificate_expires_at = link.certificate_expires_at();
+        let sent =
+            Report { certificate_expires_at: link.certificate_expires_at(), known_tag: tag.clone(), ..report.clone() };
+        let is_outdated = || current().is_some_and(|now| now.differs_from(&report));
         let take = |answer: Answer| match link.save(&answer, known.as_ref()) {
-            Ok(()) => shared.lock().orders = Some(answer.orders),
+            Ok(()) => (shared.lock().orders, tag) = (Some(answer.orders), answer.tag),
             Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
         };
         let to = known.as_ref().map_or(first, |orders| &orders.control_plane);
-        match (link.report(to, &report, take).await, failure.take()) {
+        let Some(result) = link.report(to, &sent, is_outdated, take).await else { continue };
+        match (result, failure.take()) {
             (Ok(()), Some(_)) => tracing::info!("the control plane is reachable again"),
             (Ok(()), None) => {}
             (Err(why), before) => {
@@ -144,6 +152,7 @@ async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
                 failure = Some(why);
             }
         }
+        sleep(REPORT_INTERVAL).await;
     }
 }
 

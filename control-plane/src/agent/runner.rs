@@ -19,7 +19,9 @@ use crate::{
         hosts::{
             error::{HostError, at},
             home::{self, Home, Identity},
-            wire::{Action, CONTROL_PLANE, Duty, NodeSetup, Orders, ProcessReport, ROUTER, Report},
+            wire::{
+                Action, CONTROL_PLANE, Duty, NodeSetup, Orders, ProcessReport, ROUTER, Report, WORKER, WorkerSetup,
+            },
         },
         local::{
             files::{private_dir, replace, write_once},
@@ -121,6 +123,9 @@ impl Agent {
             ));
         }
         services.extend(orders.router.then(|| (ROUTER.to_owned(), configs.router())));
+        if let Some(setup) = &orders.worker {
+            services.push((WORKER.to_owned(), self.prepare_worker(orders, setup).and_then(|()| configs.worker(setup))));
+        }
         for order in &orders.nodes {
             let node = &order.node;
             let ended = match &order.action {
@@ -321,6 +326,14 @@ impl Agent {
             Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.state(&data).map_err(invalid),
             checked => checked.map_err(invalid),
         }
+    }
+
+    fn prepare_worker(&self, orders: &Orders, setup: &WorkerSetup) -> Result<(), HostError> {
+        if home::text(&self.home.worker_token())?.as_ref() != Some(&setup.token.0) {
+            replace(&self.home.worker_token(), &setup.token.0)?;
+        }
+        let programs = builds::dir(&self.home, orders.build_of(WORKER))?;
+        if programs.is_dir() { builds::add_names(&programs) } else { Ok(()) }
     }
 
     /// Whether the node has a directory. One of the same name may be of another cell.

@@ -6,7 +6,7 @@ use crate::{
     hosts::apply::tests::{node, record},
     provision::hosts::{
         home::{Home, Identity},
-        wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret},
+        wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret, WorkerSetup},
     },
 };
 use bulkhead_model::Timestamp;
@@ -24,6 +24,7 @@ struct Host {
     home: Home,
     builds: Builds,
     router: bool,
+    worker: Option<WorkerSetup>,
     routers_are_unrestricted: Option<bool>,
     _dir: tempfile::TempDir,
 }
@@ -57,6 +58,7 @@ impl Host {
             home,
             builds: Builds::default(),
             router: false,
+            worker: None,
             routers_are_unrestricted: None,
             _dir: dir,
         }
@@ -73,6 +75,7 @@ impl Host {
             control_plane,
             control_plane_node: None,
             router: self.router,
+            worker: self.worker.clone(),
             routers_are_unrestricted: self.routers_are_unrestricted,
             nodes,
         };
@@ -258,4 +261,20 @@ async fn neither_an_upgrade_nor_an_invalid_endpoint_file_interrupts_a_node() {
     host.write("host.d/endpoint.toml", "enabled = false");
     assert_eq!(host.endpoint().await, None);
     host.order(Duty::Leave, "", &[]).await;
+}
+
+#[tokio::test]
+async fn a_worker_starts_in_its_hosts_region_from_a_build_that_an_older_agent_installed() {
+    let mut host = Host::new();
+    host.started().await;
+    std::os::unix::fs::symlink("bulkhead-cell", host.home.file("builds/1/bulkhead")).expect("writable");
+    host.write("host.d/control-plane.toml", "workers.region = 'eu'");
+    host.worker = Some(WorkerSetup { region: None, token: Secret("secret".into()) });
+    let report = host.order(Duty::Serve, "1", &[run()]).await;
+    host.order(Duty::Leave, "", &[]).await;
+    assert!(report.process("worker").is_some() && report.troubles.is_empty(), "{report:?}");
+    let text = fs::read_to_string(host.home.file("worker.toml")).expect("written");
+    let config: crate::worker::Config = toml::from_str(&text).expect("valid");
+    assert_eq!((config.name.as_str(), config.region.as_deref()), ("h1", Some("eu")));
+    assert_eq!(fs::read_to_string(config.token_file).expect("written"), "secret");
 }

@@ -2,9 +2,9 @@
 //!
 //! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the supervisor does.
 
-use super::link::Link;
+use super::{link::Link, report};
 use crate::{
-    limits::hosts::{AGENT_INTERVAL, CALL_TIMEOUT, FETCH_PAUSE, REPORT_INTERVAL},
+    limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
     provision::{
         builds,
         hosts::{
@@ -17,18 +17,18 @@ use crate::{
             restarts::Restarts,
             run_file::Role,
         },
+        reports::Measured as _,
     },
 };
 use anyhow::Context as _;
-use bulkhead_model::{CellId, NodeId};
+use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
     Env, build,
-    client::{Client, ClientError},
+    client::Client,
     config::{self, Validate},
     shutdown,
     tls::{TlsConfig, Wire},
 };
-use futures::future::join_all;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -45,6 +45,7 @@ const ORDERS: &str = "orders.json";
 /// The keys of a server's configuration that say who it is, and how to reach the control plane. The server checks the others.
 #[derive(Deserialize)]
 struct Configured {
+    name: Option<HostName>,
     cell: Option<CellId>,
     node: Option<NodeId>,
     s3: Option<SocketAddr>,
@@ -53,12 +54,17 @@ struct Configured {
     #[serde(default, alias = "apis")]
     control_plane: Vec<SocketAddr>,
     #[serde(alias = "machine_token_file")]
-    control_plane_token_file: PathBuf,
+    control_plane_token_file: Option<PathBuf>,
+    /// Used only for a worker. For the control plane, this is the admin token.
+    token_file: Option<PathBuf>,
     tls: Option<TlsConfig>,
 }
 
 impl Configured {
     fn server(&self) -> Option<Server> {
+        if let Some(name) = self.name.clone() {
+            return Some(Server::Worker { name, admin: self.admin? });
+        }
         Some(match (&self.cell, self.api) {
             (Some(cell), _) => Server::Node { cell: cell.clone(), node: self.node? },
             (None, Some(api)) => Server::ControlPlane { node: self.node?, api },
@@ -71,7 +77,7 @@ impl Validate for Configured {
     fn validate(&self) -> Result<(), String> {
         self.server()
             .map(drop)
-            .ok_or_else(|| "the file does not configure a node, a router or the control plane".into())
+            .ok_or_else(|| "the file does not configure a node, a router, a worker or the control plane".into())
     }
 }
 
@@ -93,10 +99,13 @@ struct Supervisor {
 pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
     let configured: Configured = config::load(&config)?;
     let server = configured.server().context("the configuration does not specify a server")?;
-    let (token, wire) =
-        (config::read_token(&configured.control_plane_token_file)?, Wire::open(configured.tls.as_ref(), &[], &env)?);
+    let token_file =
+        if configured.name.is_some() { &configured.token_file } else { &configured.control_plane_token_file };
+    let token_file = token_file.as_ref().context("the configuration has no token for the control plane")?;
+    let (token, wire) = (config::read_token(token_file)?, Wire::open(configured.tls.as_ref(), &[], &env)?);
     let control_plane =
         if configured.control_plane.is_empty() { Vec::from_iter(configured.api) } else { configured.control_plane };
+    anyhow::ensure!(!control_plane.is_empty(), "no control plane address is configured");
     builds::install_own(&home, builds::own_program()?)?;
     let supervisor = Supervisor {
         orders: Mutex::new(home::read(&home.file(ORDERS))?),
@@ -178,6 +187,7 @@ impl Supervisor {
         let (role, program) = match self.server {
             Server::Node { .. } => (Role::Cell, "bulkhead-cell"),
             Server::Router { .. } => (Role::Router, "bulkhead-router"),
+            Server::Worker { .. } => (Role::Worker, "bulkhead-worker"),
             Server::ControlPlane { .. } => (Role::ControlPlane, "bulkhead-control-plane"),
         };
         let argv = [&programs.join(program), Path::new("--config"), &self.config];
@@ -194,9 +204,9 @@ impl Supervisor {
     }
 
     async fn keep_reporting(&self) {
-        let mut trouble = None;
+        let (mut trouble, mut tag) = (None, None);
         loop {
-            let failed = self.report().await.err();
+            let failed = self.report(&mut tag).await.err();
             warn_once(
                 &mut trouble,
                 failed.map(|why| format!("cannot get the desired state from the control plane: {why:#}")),
@@ -205,29 +215,44 @@ impl Supervisor {
         }
     }
 
-    /// Reports to every node of the control plane, and takes the orders of one. Each answer is read linearizably.
-    async fn report(&self) -> anyhow::Result<()> {
+    fn describe(&self) -> Result<ServerReport, HostError> {
         let (home, run) = (&self.link.home, self.processes.find(SERVER)?);
-        let report = ServerReport {
+        Ok(ServerReport {
             server: self.server.clone(),
             running: run.as_ref().and_then(|run| run.running()),
             started_with: run.as_ref().and_then(|run| run.started_with()).map(str::to_owned),
             stopped: run.and_then(|run| run.stopped),
             builds: builds::list(home)?,
+            known_tag: None,
+        })
+    }
+
+    /// Reports to every node of the control plane, and takes the orders of one. `tag` identifies the last orders that were saved.
+    async fn report(&self, tag: &mut Option<String>) -> anyhow::Result<()> {
+        let report = self.describe()?;
+        let sent = ServerReport { known_tag: tag.clone(), ..report.clone() };
+        let call = |to| self.link.client.json(Method::POST, to, "/v1/servers/report", Some(&sent), report::TIMEOUT);
+        let is_outdated = || self.describe().map_or(true, |now| now.differs_from(&report));
+        let mut saved = Ok(());
+        let take = |mut orders: ServerOrders| {
+            let new = orders.tag.take();
+            saved = self.save(orders).map(|()| *tag = new);
         };
-        let (client, path) = (&self.link.client, "/v1/servers/report");
-        let call = |to: &SocketAddr| client.json(Method::POST, *to, path, Some(&report), CALL_TIMEOUT);
-        let answers: Vec<Result<ServerOrders, ClientError>> = join_all(self.control_plane.iter().map(call)).await;
-        let (known, is_control_plane) =
-            (self.orders.lock().clone(), matches!(self.server, Server::ControlPlane { .. }));
-        let orders = match answers.into_iter().reduce(Result::or).context("no control plane address is configured")? {
-            Ok(orders) => with_known_build(orders, known.as_ref()),
+        if let Some(Err(error)) = report::round(&self.control_plane, call, is_outdated, take).await {
             // An older control plane has no orders, and the first one has nobody to ask.
-            Err(error) if known.is_none() && (is_control_plane || error.status() == Some(StatusCode::NOT_FOUND)) => {
-                ServerOrders::default()
+            let starts_alone =
+                matches!(self.server, Server::ControlPlane { .. }) || error.status() == Some(StatusCode::NOT_FOUND);
+            if !starts_alone || self.orders.lock().is_some() {
+                return Err(error.into());
             }
-            Err(error) => return Err(error.into()),
-        };
+            saved = self.save(ServerOrders::default());
+        }
+        Ok(saved?)
+    }
+
+    fn save(&self, orders: ServerOrders) -> Result<(), HostError> {
+        let (home, known) = (&self.link.home, self.orders.lock().clone());
+        let orders = with_known_build(orders, known.as_ref());
         if known.as_ref() != Some(&orders) {
             home::write(&home.file(ORDERS), &orders)?;
             *self.orders.lock() = Some(orders);

@@ -216,6 +216,11 @@ pub fn host(name: &HostName) -> Vec<u8> {
     format!("{HOSTS}{name}").into()
 }
 
+/// Key in [`META`] of the worker role of a host. Since version 12.
+pub fn worker_role(name: &HostName) -> Vec<u8> {
+    format!("worker-role/{name}").into()
+}
+
 /// Key in [`META`] of an invitation, by the digest of its token.
 pub fn invitation(digest: &str) -> Vec<u8> {
     format!("{INVITATIONS}{digest}").into()

@@ -3,7 +3,12 @@
 use crate::{
     cells::{plan::copies, rules::disks::can_spare_az},
     context::{Context, controller::Controller},
-    directory::{command::hosts::HostCommand, read, record::Cell},
+    directory::{
+        changes::Tracker,
+        command::{hosts::HostCommand, workers::WorkerCommand},
+        keys, read,
+        record::Cell,
+    },
     limits::RECONCILE_INTERVAL,
     provision::{
         ProvisionError,
@@ -13,17 +18,28 @@ use crate::{
             turns::{Fleet, Next, is_ready},
             wire::{CONTROL_PLANE, ports},
         },
+        programs,
     },
 };
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};
 use bulkhead_service::jobs::Job;
+use futures::future::join_all;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// The controller of hosts.
 pub struct KeepHosts {
-    pub cx: Context,
-    pub hosts: Arc<Hosts>,
+    cx: Context,
+    hosts: Arc<Hosts>,
+    /// The version of the index and the number of changed reports when there was last nothing to do.
+    settled: Option<(u64, u64)>,
+    workers: Tracker,
+}
+
+impl KeepHosts {
+    pub fn new(cx: Context, hosts: Arc<Hosts>) -> Self {
+        Self { cx, hosts, settled: None, workers: Tracker::new(keys::META, keys::WORKERS) }
+    }
 }
 
 impl Job for KeepHosts {
@@ -31,7 +47,22 @@ impl Job for KeepHosts {
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        pass(&self.cx, &self.hosts).await.map(|()| RECONCILE_INTERVAL)
+        let (cx, hosts) = (&self.cx, &*self.hosts);
+        // The index must include every committed change.
+        drop(cx.directory.view().await?);
+        let index = hosts.index()?;
+        let control_planes: Vec<_> = index.control_planes.iter().map(|host| hosts.with_report(host)).collect();
+        if let Err(error) = follow_hosts(cx.directory.replica(), &control_planes).await {
+            tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
+        }
+        let revision = (index.version, hosts.reports.changes());
+        if self.workers.take_changed(&cx.directory) || self.settled != Some(revision) {
+            self.settled = None;
+            let is_settled = pass(cx, hosts).await?;
+            forget_workers(cx, hosts).await?;
+            self.settled = is_settled.then_some(revision);
+        }
+        Ok(RECONCILE_INTERVAL)
     }
 }
 
@@ -39,16 +70,29 @@ impl Controller for KeepHosts {
     const RUNS_ON_HOLD: bool = true;
 }
 
-async fn pass(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
+/// Removes the workers of removed hosts once they are down. A connected worker would be recorded again.
+async fn forget_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
+    let view = cx.directory.local_view();
+    let (workers, removed) = (read::workers::all(&view)?, read::hosts::all_removed(&view)?);
+    drop(view);
+    for (name, worker) in workers {
+        let was_removed =
+            removed.iter().any(|(_, host)| worker.admin == SocketAddr::new(host.address, ports::WORKER_ADMIN));
+        if worker.down_since.is_some() && was_removed && hosts.worker_token(&name)?.is_none() {
+            cx.directory.propose(WorkerCommand::RemoveWorker { name }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether there is nothing to do until a record or a report changes.
+async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
-    hosts.forget_removed().await?;
     let view = directory.view().await?;
     let (all, cells) = (hosts.seen(&view)?, read::cells(&view)?);
     let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
-    if let Err(error) = follow_hosts(directory.replica(), &all).await {
-        tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
-    }
+    hosts.forget_removed(&all).await?;
     let fleet = Fleet { hosts: &all, cells: &cells, voters: directory.replica().status().members.len() };
     // One a pass: the next decision must see it.
     let (mut turn, mut needed) = (None, Vec::new());
@@ -57,7 +101,7 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
         let stops = to.is_out() && !host.record.turn.is_out();
         if stops && let Some(cell) = cell_needing_shards(cx, host, &cells).await {
             needed.push((host.name.clone(), cell));
-        } else {
+        } else if !stops || peers_are_ready(cx, host, &all).await {
             turn = Some((host, to));
             break;
         }
@@ -68,7 +112,21 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
         directory.propose(command).await?;
     }
-    Ok(())
+    Ok(all.iter().all(|host| fleet.next(host) == Next::Nothing))
+}
+
+/// Asks the nodes that must stand in for a host directly, because the last report of a machine that has just failed still counts.
+async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
+    let mut peers = Vec::new();
+    for other in all.iter().filter(|other| other.record.az != host.record.az) {
+        let shared = other.record.running().filter(|node| host.record.running().any(|own| own.cell == node.cell));
+        peers.extend(shared.filter(|node| is_ready(other, &node.name())).map(|node| node.node.admin));
+        if host.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE) {
+            peers.push(SocketAddr::new(other.record.address, ports::API));
+        }
+    }
+    let client = cx.cells.s3_client();
+    !join_all(peers.into_iter().map(|admin| programs::is_ready(&client, admin))).await.contains(&false)
 }
 
 /// A coded cell that may be unreadable without the host's AZ. All hosts of one AZ can be drained at the same time.

@@ -26,9 +26,12 @@ pub const REPORT: Endpoint<Report, Answer> =
 pub const BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts();
 pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
-    Endpoint::ask("/v1/servers/report", "Report a supervisor's status and get the build to run.").admin().machines();
+    Endpoint::ask("/v1/servers/report", "Report a supervisor's status and get the build to run.")
+        .admin()
+        .machines()
+        .workers();
 pub const SERVER_BUILD: Endpoint<(), (), 1> =
-    Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.").admin().machines();
+    Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.").admin().machines().workers();
 
 // The enrolment listener serves these two. It checks the invitation in the body instead of a token.
 pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "Get the requirements for joining as a host.");

@@ -6,7 +6,7 @@ use crate::{
     provision::hosts::{
         Hosts,
         turns::{Fleet, Next},
-        wire::Host,
+        wire::{Host, HostState},
     },
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -48,4 +48,16 @@ pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>
         }
     });
     Ok(shown.collect())
+}
+
+/// The hosts that are not serving or report a problem. Reads all hosts only after one has changed or fallen silent.
+pub fn troubled(cx: &Context, hosts: &Hosts) -> Result<Vec<Host>, StoreError> {
+    let revision = (hosts.index()?.version, hosts.reports.changes(), hosts.reports.reporting());
+    if let Some((_, known)) = hosts.troubled.lock().as_ref().filter(|(of, _)| *of == revision) {
+        return Ok(known.clone());
+    }
+    let mut all = shown(cx, hosts, &cx.directory.local_view())?;
+    all.retain(|host| host.state != HostState::Serving || !host.waits_for.is_empty());
+    *hosts.troubled.lock() = Some((revision, all.clone()));
+    Ok(all)
 }

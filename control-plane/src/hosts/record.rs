@@ -1,8 +1,11 @@
 //! Invitations. Hosts themselves are in [`crate::directory::record::hosts`], because provisioners read them.
 
-use crate::directory::{format::V10, record::hosts::Roles};
+use crate::directory::{
+    format::{Record, V10, V12},
+    record::hosts::{Roles, WorkerRole},
+};
 use bulkhead_model::{Az, Timestamp};
-use bulkhead_replica::records;
+use bulkhead_replica::later_fields;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +15,12 @@ pub struct Invitation {
     pub expires: Timestamp,
     /// The digest of the token of the host that has used it.
     pub used_by: Option<String>,
+    pub worker: Option<WorkerRole>,
 }
 
-records! { V10; Invitation => "invitation"; }
+impl Record for Invitation {
+    const WHAT: &'static str = "invitation";
+    const NEWEST: u8 = V12;
+
+    later_fields! { |_| V10; worker: V12 }
+}

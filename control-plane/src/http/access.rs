@@ -29,6 +29,8 @@ use std::sync::Arc;
 pub const FIRST_TOKEN: &str = "admin";
 /// Caller name of routers and cells.
 const MACHINES: &str = "machine";
+/// Caller name of transfer workers.
+pub const WORKERS: &str = "a transfer worker";
 /// The caller name of a host is this and its name.
 pub const HOST: &str = "host ";
 const REMOVED_HOST: &str = "a removed host";
@@ -39,6 +41,8 @@ pub struct Access {
     pub role: Role,
     /// Whether routers and cells may make the call too.
     pub machines: bool,
+    /// Whether the workers' token is accepted too.
+    pub workers: bool,
     /// Whether the call is for hosts only.
     pub hosts: bool,
     /// Whether the call can change something, and so may carry an idempotency key.
@@ -51,8 +55,15 @@ pub struct Access {
 
 impl Access {
     /// Allows every operator.
-    pub const READ: Self =
-        Self { role: Role::ReadOnly, machines: false, hosts: false, changes: false, sessions: true, anonymous: false };
+    pub const READ: Self = Self {
+        role: Role::ReadOnly,
+        machines: false,
+        workers: false,
+        hosts: false,
+        changes: false,
+        sessions: true,
+        anonymous: false,
+    };
 }
 
 /// The tokens from the configuration.
@@ -128,6 +139,13 @@ impl Gatekeeper {
         }
         if machine {
             return if access.machines { Ok(caller(MACHINES, Role::ReadOnly)) } else { Err(Failure::unauthorized()) };
+        }
+        // A fleet without workers has no such file.
+        if access.workers
+            && bulkhead_service::config::read_token(&self.tokens.worker_file)
+                .is_ok_and(|token| token.is_presented(headers))
+        {
+            return Ok(caller(WORKERS, Role::ReadOnly));
         }
         let token = bearer(headers)?;
         let found =

@@ -66,6 +66,12 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
         self
     }
 
+    /// Also allows transfer workers.
+    pub const fn workers(mut self) -> Self {
+        self.call.access.workers = true;
+        self
+    }
+
     /// Allows hosts, and nobody else.
     pub const fn hosts(mut self) -> Self {
         self.call.access.hosts = true;

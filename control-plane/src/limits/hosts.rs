@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-/// Hosts of a fleet. Each reports to every node of the control plane twice a second.
-pub const HOSTS_MAX: usize = 512;
+/// Hosts of a fleet. Each keeps a connection to every node of the control plane.
+pub const HOSTS_MAX: usize = 16_384;
 /// Invitations that are kept, used or not.
-pub const INVITATIONS_MAX: usize = 1_024;
+pub const INVITATIONS_MAX: usize = 16_384;
+/// The same limits for commands of format 10, which every build must apply alike.
+pub const HOSTS_MAX_V10: usize = 512;
+pub const INVITATIONS_MAX_V10: usize = 1_024;
 pub const INVITATION_SECONDS_MAX: u64 = 60 * 60;
 /// How long an invitation is kept after its end, to say why it is refused.
 pub const INVITATION_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -18,16 +21,25 @@ pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 pub const CERTIFICATE_DAYS: u32 = 365;
 pub const CERTIFICATE_RENEWED: Duration = Duration::from_secs(275 * 24 * 60 * 60);
 
-/// The pauses of an agent between two passes, two reports, and after a build could not be fetched.
+/// The pauses of an agent between two passes, two checks for a changed report, and after a build could not be fetched.
 pub const AGENT_INTERVAL: Duration = Duration::from_millis(500);
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 pub const FETCH_PAUSE: Duration = Duration::from_secs(10);
 /// Timeout of an agent's call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const READINESS_BYTES_MAX: usize = 64 << 10;
+/// How long the control plane delays its answer to a report while the orders are unchanged. An idle host reports this often.
+pub const HEARTBEAT: Duration = Duration::from_secs(10);
+/// How often the control plane checks whether a delayed answer may have changed.
+pub const ORDERS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause before a report is sent again to a node that failed.
+pub const REPORT_RETRY: Duration = Duration::from_secs(1);
+/// A node of the control plane that has run for this long has heard from all hosts, because they retried while it was down.
+pub const LISTENED_AFTER: Duration = Duration::from_secs(6);
 /// A host that has not reported for this long is silent.
-pub const SILENT_AFTER: Duration = Duration::from_secs(6);
-const _: () = assert!(SILENT_AFTER.as_millis() > 2 * (CALL_TIMEOUT.as_millis() + REPORT_INTERVAL.as_millis()));
+pub const SILENT_AFTER: Duration = Duration::from_secs(16);
+const _: () =
+    assert!(SILENT_AFTER.as_secs() > HEARTBEAT.as_secs() + 2 * CALL_TIMEOUT.as_secs() + REPORT_RETRY.as_secs());
 /// How long a program may take to check its configuration, and the pause before a wrong one is checked again.
 pub const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A log is begun anew at this size, and the one before is kept.

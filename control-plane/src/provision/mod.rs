@@ -10,6 +10,7 @@ pub mod certifications;
 pub mod endpoint_file;
 pub mod hosts;
 pub mod local;
+pub mod long_poll;
 pub mod nodes;
 pub mod programs;
 pub mod reports;

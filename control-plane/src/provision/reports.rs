@@ -1,39 +1,84 @@
 //! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory only.
 
-use crate::limits::{hosts::SILENT_AFTER, rollouts::PROCESSES_MAX};
+use super::hosts::wire::{self, ServerReport};
+use crate::limits::hosts::{HOSTS_MAX, LISTENED_AFTER, SILENT_AFTER};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 use tokio::time::Instant;
+
+/// A report whose free space and memory use change constantly. Those figures alone do not count as a change.
+pub trait Measured: Clone + PartialEq {
+    #[must_use]
+    fn without_measurements(self) -> Self;
+
+    fn differs_from(&self, other: &Self) -> bool {
+        self.clone().without_measurements() != other.clone().without_measurements()
+    }
+}
+
+impl Measured for wire::Report {
+    fn without_measurements(mut self) -> Self {
+        self.disks.iter_mut().for_each(|disk| disk.free_bytes = 0);
+        self.processes.iter_mut().flat_map(|process| &mut process.running).for_each(|running| running.memory_bytes = 0);
+        Self { free_bytes: 0, ..self }
+    }
+}
+
+impl Measured for ServerReport {
+    fn without_measurements(mut self) -> Self {
+        self.running.iter_mut().for_each(|running| running.memory_bytes = 0);
+        self
+    }
+}
 
 pub struct Reports<Name, Report> {
     last: Mutex<BTreeMap<Name, (Instant, Report)>>,
     /// How long the name of a silent machine is remembered.
     remembered: Duration,
+    changes: AtomicU64,
     began: Instant,
     clock: Clock,
 }
 
-impl<Name: Ord + Clone, Report: Clone> Reports<Name, Report> {
+impl<Name: Ord + Clone, Report: Measured> Reports<Name, Report> {
     pub fn new(remembered: Duration, clock: Clock) -> Self {
-        Self { last: Mutex::default(), remembered, began: clock.now(), clock }
+        Self { last: Mutex::default(), changes: AtomicU64::new(0), remembered, began: clock.now(), clock }
     }
 
-    /// Takes a report, in place of the machine's last one. A machine beyond [`PROCESSES_MAX`] stays silent.
+    /// Takes a report, in place of the machine's last one. A machine beyond [`HOSTS_MAX`] stays silent.
     pub fn hear(&self, name: Name, report: Report) {
         let (mut last, now) = (self.last.lock(), self.clock.now());
-        if !last.contains_key(&name) {
+        if last.len() >= HOSTS_MAX && !last.contains_key(&name) {
             last.retain(|_, (at, _)| now < *at + self.remembered);
-            if last.len() >= PROCESSES_MAX {
+            if last.len() >= HOSTS_MAX {
                 return;
             }
+        }
+        if last.get(&name).is_none_or(|(at, known)| now >= *at + SILENT_AFTER || known.differs_from(&report)) {
+            self.changes.fetch_add(1, Ordering::SeqCst);
         }
         last.insert(name, (now, report));
     }
 
+    /// Counts the reports that differed from the previous one or ended a silence.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// The number of machines that are not silent.
+    pub fn reporting(&self) -> usize {
+        let now = self.clock.now();
+        self.last.lock().values().filter(|(at, _)| now < *at + SILENT_AFTER).count()
+    }
+
     /// Whether this process has listened for so long that a machine without a report is silent.
     pub fn has_listened(&self) -> bool {
-        self.clock.now() >= self.began + SILENT_AFTER
+        self.clock.now() >= self.began + LISTENED_AFTER
     }
 
     /// `None` if the machine is silent.

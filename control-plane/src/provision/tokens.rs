@@ -76,8 +76,20 @@ impl Tokens {
 /// # Errors
 /// When the key cannot be read.
 pub fn derive(key: &Path, cell: &CellId, purpose: &str) -> Result<String, TokenError> {
+    keyed(key, &format!("bulkhead cell {cell} {purpose}"))
+}
+
+/// The token of the transfer worker on a host.
+///
+/// # Errors
+/// When the key cannot be read.
+pub fn of_worker(key: &Path, host: &str) -> Result<String, TokenError> {
+    keyed(key, &format!("bulkhead worker {host}"))
+}
+
+fn keyed(key: &Path, label: &str) -> Result<String, TokenError> {
     let mut mac = Hmac::<Sha256>::new_from_slice(&config::read_key(key)?).expect("HMAC takes keys of any length");
-    mac.update(format!("bulkhead cell {cell} {purpose}").as_bytes());
+    mac.update(label.as_bytes());
     Ok(hex::encode(mac.finalize().into_bytes()))
 }
 

@@ -22,7 +22,7 @@ use crate::{
     },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
-        hosts::SILENT_AFTER,
+        hosts::LISTENED_AFTER,
         rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
     },
     provision::{
@@ -143,7 +143,7 @@ async fn start(
 
 /// All processes, once a machine of the control plane has reported that it has the build.
 async fn with_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
-    let (programs, deadline) = (&*cx.provisioner.programs, cx.env.clock.now() + SILENT_AFTER);
+    let (programs, deadline) = (&*cx.provisioner.programs, cx.env.clock.now() + LISTENED_AFTER);
     loop {
         let (has_listened, all) = (programs.has_listened(), processes(programs, cells, build)?);
         if has_listened && all.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {

@@ -17,11 +17,11 @@ use crate::{
     progress::{Amount, Progress},
 };
 use bulkhead_control_plane::{
-    directory::record::hosts::Roles,
+    directory::record::hosts::{Roles, WorkerRole},
     limits::hosts::REPORT_INTERVAL,
     provision::hosts::{
         home::Home,
-        wire::{Host, HostState, Invite, Invited},
+        wire::{Host, HostState, Invite, Invited, WORKER},
     },
 };
 use bulkhead_model::{
@@ -48,6 +48,12 @@ pub enum Command {
         /// Also run a router on the host, on port 9000.
         #[arg(long)]
         router: bool,
+        /// Also run a transfer worker on the host. Control plane hosts always run one.
+        #[arg(long)]
+        worker: bool,
+        /// Region in which the worker is located. Default: the fleet's region.
+        #[arg(long, value_name = "REGION", requires = "worker")]
+        worker_region: Option<String>,
         /// Seconds until the token expires.
         #[arg(long, default_value_t = INVITATION_SECONDS)]
         seconds: u64,
@@ -119,8 +125,9 @@ impl Command {
         match self {
             Self::Join(join) => join.run(&Home::new(&settings.data)?).await,
             Self::Check(check) => check.run(&Home::new(&settings.data)?).await,
-            Self::Invite { az, control_plane, router, seconds } => {
-                let invite = Invite { az, roles: Roles { control_plane, router }, seconds };
+            Self::Invite { az, control_plane, router, worker, worker_region, seconds } => {
+                let worker = worker.then_some(WorkerRole { region: worker_region });
+                let invite = Invite { az, roles: Roles { control_plane, router }, seconds, worker };
                 let invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
                 let (line, until) = (join_line(&invited), time(invited.expires_at));
                 Ok(Output::new(
@@ -161,7 +168,9 @@ fn state(state: HostState) -> &'static str {
 
 fn listed(all: &[Host]) -> Output {
     let row = |host: &Host| {
-        let roles = [host.roles.control_plane.then_some("control-plane"), host.roles.router.then_some("router")];
+        let worker = host.report.as_ref().and_then(|report| report.process(WORKER)).map(|_| WORKER);
+        let roles =
+            [host.roles.control_plane.then_some("control-plane"), host.roles.router.then_some("router"), worker];
         let runs: Vec<_> =
             roles.into_iter().flatten().map(str::to_owned).chain(host.nodes.iter().map(|node| node.name())).collect();
         [

@@ -1,9 +1,9 @@
 //! Commands about hosts.
 
-use super::CommandSet;
+use super::{CommandSet, variant_name};
 use crate::directory::{
-    format::V10,
-    record::hosts::{DesiredState, HostRecord, NodeRef, Roles, Turn},
+    format::{V10, V12},
+    record::hosts::{DesiredState, HostRecord, NodeRef, Roles, Turn, WorkerRole},
 };
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
@@ -37,12 +37,37 @@ pub enum HostCommand {
         from: Turn,
         to: Turn,
     },
+    /// Like `InviteHost`, with the worker role and a higher limit.
+    InviteHostV12 {
+        digest: String,
+        az: Az,
+        roles: Roles,
+        seconds: u64,
+        worker: Option<WorkerRole>,
+    },
+    /// Like `EnrolHost`, with a higher limit.
+    EnrolHostV12 {
+        invitation: String,
+        name: HostName,
+        record: Box<HostRecord>,
+    },
 }
 
 impl CommandSet for HostCommand {
     const TAG: Option<u32> = Some(60);
 
     fn version(&self) -> u8 {
-        V10
+        match self {
+            Self::InviteHost { .. }
+            | Self::EnrolHost { .. }
+            | Self::RemoveHost { .. }
+            | Self::PlaceNode { .. }
+            | Self::TurnHost { .. } => V10,
+            Self::InviteHostV12 { .. } | Self::EnrolHostV12 { .. } => V12,
+        }
+    }
+
+    fn name(&self) -> String {
+        variant_name(self).trim_end_matches("V12").into()
     }
 }

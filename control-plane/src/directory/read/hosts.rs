@@ -3,7 +3,7 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::hosts::{HostRecord, RemovedHost},
+    record::hosts::{HostRecord, RemovedHost, WorkerRole},
 };
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
@@ -14,6 +14,11 @@ pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, St
 
 pub fn hosts(view: &dyn Reader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
     within(view, keys::HOSTS, |rest| text_id("a host", rest))
+}
+
+/// The worker role from a host's invitation.
+pub fn worker_role(view: &dyn Reader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
+    get(view, keys::META, &keys::worker_role(name))
 }
 
 /// The removed host that had the token with this digest.

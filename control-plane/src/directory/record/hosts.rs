@@ -137,3 +137,13 @@ pub struct Roles {
     pub control_plane: bool,
     pub router: bool,
 }
+
+/// The role of running a transfer worker. Stored separately, because [`Roles`] and [`HostRecord`] are part of released commands.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct WorkerRole {
+    /// The region in which the host is located. Defaults to the fleet's region.
+    pub region: Option<String>,
+}
+
+bulkhead_replica::records! { crate::directory::format::V12; WorkerRole => "worker role of a host"; }

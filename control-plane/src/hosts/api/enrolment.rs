@@ -6,7 +6,7 @@ use crate::{
     directory::{
         caller::{self, Caller},
         command::hosts::HostCommand,
-        read,
+        format, read,
         record::hosts::{HostRecord, Turn},
     },
     hosts::{
@@ -91,8 +91,11 @@ async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enr
         domains: hosts.config.domains.clone(),
     };
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
-    let command =
-        HostCommand::EnrolHost { invitation: digest(invitation.0.as_bytes()), name, record: Box::new(record) };
+    let (invitation, record) = (digest(invitation.0.as_bytes()), Box::new(record));
+    let command = match cx.directory.replica().version() >= format::V12 {
+        true => HostCommand::EnrolHostV12 { invitation, name, record },
+        false => HostCommand::EnrolHost { invitation, name, record },
+    };
     caller::scope(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrolled))
 }

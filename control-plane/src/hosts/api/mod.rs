@@ -9,7 +9,7 @@ use crate::{
     directory::{
         caller,
         command::{Refusal, hosts::HostCommand},
-        read,
+        format, read,
         record::hosts::Turn,
     },
     http::{
@@ -18,10 +18,16 @@ use crate::{
         extract::{self, Body},
         routes::Routes,
     },
-    limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
-    provision::hosts::{
-        Hosts,
-        wire::{Answer, Host, Invite, Invited, Report, Secret},
+    limits::{
+        hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
+        workers::LABEL_BYTES_MAX,
+    },
+    provision::{
+        hosts::{
+            Hosts,
+            wire::{Answer, Host, Invite, Invited, Report, Secret},
+        },
+        long_poll,
     },
     secrets,
 };
@@ -33,6 +39,8 @@ use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
+
+const WORKERS_NEED_UPGRADE: &str = "transfer workers require a finished upgrade; see `bulkhead rollout status`";
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -65,13 +73,16 @@ async fn propose(cx: &Context, command: HostCommand) -> Result<(), Failure> {
 
 async fn invite(
     State(cx): State<Context>,
-    Body(Invite { az, roles, seconds }): Body<Invite>,
+    Body(Invite { az, roles, seconds, worker }): Body<Invite>,
 ) -> Result<(StatusCode, Json<Invited>), Failure> {
     let (hosts, blueprints) = (hosts(&cx)?, &cx.provisioner.blueprints);
     if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
         return Err(Failure::invalid(format!(
             "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
         )));
+    }
+    if worker.iter().flat_map(|role| &role.region).any(|region| !(1..=LABEL_BYTES_MAX).contains(&region.len())) {
+        return Err(Failure::invalid(format!("a region must have 1 to {LABEL_BYTES_MAX} characters")));
     }
     let known = blueprints.names().into_iter().filter_map(|name| blueprints.fresh(&name).ok());
     let azs: BTreeSet<Az> = known.flat_map(|blueprint| blueprint.topology.azs).collect();
@@ -84,7 +95,13 @@ async fn invite(
     let fingerprint =
         tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA file contains no certificate"))?;
     let (token, expires_at) = (secrets::secret(&cx.env.rng), cx.env.clock.wall().plus(Duration::from_secs(seconds)));
-    propose(&cx, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
+    let digest = digest(token.as_bytes());
+    let command = match cx.directory.replica().version() >= format::V12 {
+        true => HostCommand::InviteHostV12 { digest, az, roles, seconds, worker },
+        false if worker.is_none() => HostCommand::InviteHost { digest, az, roles, seconds },
+        false => return Err(Failure::conflict(WORKERS_NEED_UPGRADE)),
+    };
+    propose(&cx, command).await?;
     let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
     Ok((StatusCode::CREATED, Json(invited)))
 }
@@ -137,19 +154,24 @@ async fn turn(cx: Context, given: String, next: impl FnOnce(&Turn) -> Option<Tur
     show(State(cx), Path(given)).await
 }
 
-async fn report(State(cx): State<Context>, Body(report): Body<Report>) -> Reply<Answer> {
+async fn report(State(cx): State<Context>, Body(mut report): Body<Report>) -> Reply<Answer> {
     let hosts = hosts(&cx)?;
     let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
-        return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));
+        return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None, tag: None }));
     };
     let is_due = report.certificate_expires_at.is_some_and(|at| at < cx.env.clock.machine().plus(CERTIFICATE_RENEWED));
+    let known = report.known_tag.take().filter(|_| !is_due);
     hosts.reports.hear(name.clone(), report);
+    if let Some(known) = known {
+        cx.env.tasks.stopping().run_until_cancelled(hosts.wait_for_orders(&name, &known)).await.transpose()?;
+    }
     // An old snapshot of the directory might order a living node to stop.
     cx.relies_on_routing().await?;
     let view = cx.directory.view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;
-    Ok(Json(Answer { orders: hosts.orders(&view, &name, &record)?, certificate }))
+    let orders = hosts.orders(&view, &name, &record)?;
+    Ok(Json(Answer { tag: Some(long_poll::tag(&orders)), orders, certificate }))
 }
 
 async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {

@@ -2,14 +2,16 @@
 
 use crate::{
     context::Context,
-    directory::read,
+    directory::{caller, format},
     http::{
+        access::WORKERS,
         error::{Failure, Reply},
         extract::Body,
     },
     provision::{
-        hosts::wire::{ServerOrders, ServerReport},
-        terraform::programs::{Supervisors, orders},
+        hosts::wire::{Server, ServerOrders, ServerReport},
+        long_poll,
+        terraform::programs::Supervisors,
     },
     rollouts::api::program,
 };
@@ -24,11 +26,25 @@ fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
         .ok_or_else(|| Failure::not_found("supervisors exist only in fleets provisioned with Terraform"))
 }
 
-pub async fn report(State(cx): State<Context>, Body(report): Body<ServerReport>) -> Reply<ServerOrders> {
-    let server = report.server.clone();
-    supervisors(&cx)?.hear(report);
-    let rollout = read::rollout(&cx.directory.view().await?)?;
-    Ok(Json(rollout.map(|rollout| orders(&server, &rollout)).unwrap_or_default()))
+pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerReport>) -> Reply<ServerOrders> {
+    let (server, known) = (report.server.clone(), report.known_tag.take());
+    let is_worker = matches!(server, Server::Worker { .. });
+    if caller::name() == WORKERS && !is_worker {
+        return Err(Failure::forbidden("the workers' token can report only on workers"));
+    }
+    // Until then, the worker could be given a build that lacks the role.
+    if is_worker && cx.directory.replica().version() < format::V12 {
+        return Err(Failure::conflict(super::WORKERS_NEED_UPGRADE));
+    }
+    let supervisors = supervisors(&cx)?;
+    supervisors.hear(report);
+    if let Some(known) = known {
+        cx.env.tasks.stopping().run_until_cancelled(supervisors.wait_for_orders(&server, &known)).await.transpose()?;
+    }
+    // The orders must include every change that was committed before this request.
+    drop(cx.directory.view().await?);
+    let orders = supervisors.orders(&server)?;
+    Ok(Json(ServerOrders { tag: Some(long_poll::tag(&orders)), ..orders }))
 }
 
 pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {

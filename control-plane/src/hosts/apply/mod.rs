@@ -7,14 +7,14 @@ use super::{record::Invitation, rules};
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision, Stop},
-        command::{Done, Refusal, hosts::HostCommand},
-        keys, read,
+        command::{CommandSet as _, Done, Refusal, hosts::HostCommand},
+        format, keys, read,
         record::{
             hosts::{DesiredState, HostRecord, NodeRef, Placed},
             rollout::BuildRollout,
         },
     },
-    limits::hosts::{HOSTS_MAX, INVITATION_KEPT, INVITATIONS_MAX},
+    limits::hosts::{HOSTS_MAX, HOSTS_MAX_V10, INVITATION_KEPT, INVITATIONS_MAX, INVITATIONS_MAX_V10},
     provision::hosts,
 };
 use bulkhead_model::HostName;
@@ -28,15 +28,24 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
     if let (HostCommand::TurnHost { .. }, Some(rollout)) = (&command, rollout) {
         set.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
     }
+    let (hosts_max, invitations_max) = match command.version() {
+        format::V10 => (HOSTS_MAX_V10, INVITATIONS_MAX_V10),
+        _ => (HOSTS_MAX, INVITATIONS_MAX),
+    };
+    let worker = if let HostCommand::InviteHostV12 { worker, .. } = &command { worker.clone() } else { None };
     match command {
-        HostCommand::InviteHost { digest, az, roles, seconds } => {
+        HostCommand::InviteHost { digest, az, roles, seconds }
+        | HostCommand::InviteHostV12 { digest, az, roles, seconds, .. } => {
             if let Some(why) = roles.control_plane.then(|| hosts::rules::refuses_control_plane(&all, &az)).flatten() {
                 return Err(refused(why));
             }
             let expires = set.time().plus(Duration::from_secs(seconds));
-            invite(set, &digest, &Invitation { az, roles, expires, used_by: None })
+            invite(set, &digest, &Invitation { az, roles, expires, used_by: None, worker }, invitations_max)
         }
-        HostCommand::EnrolHost { invitation, name, record } => enrol(set, &all, &invitation, &name, &record),
+        HostCommand::EnrolHost { invitation, name, record }
+        | HostCommand::EnrolHostV12 { invitation, name, record } => {
+            enrol(set, &all, &invitation, &name, &record, hosts_max)
+        }
         HostCommand::RemoveHost { name } => {
             let Some((_, record)) = all.iter().find(|(known, _)| *known == name) else {
                 return Err(Refusal::NoSuchHost(name).into());
@@ -45,6 +54,10 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
                 return Err(refused(why));
             }
             set.remove_host(&name, record);
+            // Older builds must produce the same mutations, so nothing is deleted for other hosts.
+            if read::hosts::worker_role(set.view, &name)?.is_some() {
+                set.delete(keys::META, keys::worker_role(&name));
+            }
             Ok(Done::Ok)
         }
         HostCommand::PlaceNode { name, node, desired } => {
@@ -73,13 +86,11 @@ fn refused(why: String) -> Stop {
     Refusal::Host { why }.into()
 }
 
-fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Decision {
+fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation, max: usize) -> Decision {
     let is_old = |(_, known): &(String, Invitation)| known.expires.plus(INVITATION_KEPT) < set.time();
     let (old, kept): (Vec<_>, Vec<_>) = super::read::invitations(set.view)?.into_iter().partition(is_old);
-    if kept.len() >= INVITATIONS_MAX {
-        return Err(refused(format!(
-            "the limit of {INVITATIONS_MAX} invitations per day has been reached; try again tomorrow"
-        )));
+    if kept.len() >= max {
+        return Err(refused(format!("the limit of {max} invitations per day has been reached; try again tomorrow")));
     }
     old.iter().for_each(|(digest, _)| set.put_invitation(digest, None));
     set.put_invitation(digest, Some(invitation));
@@ -93,6 +104,7 @@ fn enrol(
     digest: &str,
     name: &HostName,
     record: &HostRecord,
+    max: usize,
 ) -> Decision {
     let invitation = super::read::invitation(set.view, digest)?;
     let invitation = rules::usable(invitation, Some(&record.token_digest), set.time()).map_err(refused)?;
@@ -104,14 +116,17 @@ fn enrol(
         };
         return if all.iter().any(is_same) { Ok(Done::Ok) } else { Err(refused(hosts::rules::USED.into())) };
     }
-    if all.len() >= HOSTS_MAX {
-        return Err(refused(format!("the fleet has reached the limit of {HOSTS_MAX} hosts; remove one first")));
+    if all.len() >= max {
+        return Err(refused(format!("the fleet has reached the limit of {max} hosts; remove one first")));
     }
     if read::hosts::removed(set.view, &record.token_digest)?.is_some() {
         return Err(refused(hosts::rules::REMOVED.into()));
     }
     if let Some(why) = hosts::rules::refuses_host(all, name, record) {
         return Err(refused(why));
+    }
+    if let Some(role) = &invitation.worker {
+        set.put(keys::META, keys::worker_role(name), role);
     }
     set.put_invitation(digest, Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }));
     set.put_host(name, record)?;

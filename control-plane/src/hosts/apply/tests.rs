@@ -216,3 +216,18 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
         assert!(fit::propose("fit", &[1, 2].map(host), None).is_err_and(|why| why.contains("--az az-c")));
     }
 }
+
+#[test]
+fn only_the_command_of_format_12_enrols_more_than_512_hosts() {
+    let mut fleet = Fleet::default();
+    for n in 0..=512_u32 {
+        let (invitation, name): (_, HostName) = (n.to_string(), format!("h{n}").parse().expect("a label"));
+        let (address, machine) = (n.to_be_bytes().into(), Machine::default());
+        let record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..record(1) });
+        fleet.invite(&invitation);
+        if n == 512 {
+            says(fleet.enrol(&invitation, 1, (*record).clone()), "limit of 512 hosts");
+        }
+        fleet.host(HostCommand::EnrolHostV12 { invitation, name, record }).expect("enrolled");
+    }
+}

@@ -27,8 +27,10 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
     let turn = Turn::Drained { boot: "b".into() };
     let host = HostRecord { control_plane: Some(NodeId(3)), nodes, turn, ..record(1) };
     lines.add("HostRecord", &host);
-    lines
-        .add("Invitation", &Invitation { az: record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()) });
+    lines.add(
+        "Invitation",
+        &Invitation { az: record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()), worker: None },
+    );
     lines.add("RemovedHost", &RemovedHost { address: host.address });
     for (name, command) in [
         ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, seconds: 300 }),

@@ -69,6 +69,11 @@ impl Home {
         self.file("host.token")
     }
 
+    /// Not named `worker.token`, because a control plane on this host would accept that token for any worker.
+    pub fn worker_token(&self) -> PathBuf {
+        self.file("host-worker.token")
+    }
+
     pub fn tls(&self) -> TlsConfig {
         tls_files(&self.dir)
     }

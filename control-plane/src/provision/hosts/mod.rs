@@ -8,19 +8,23 @@
 pub mod error;
 pub mod hardware;
 pub mod home;
+pub mod index;
 mod nodes;
 mod orders;
 mod programs;
 pub mod rules;
+#[cfg(test)]
+mod tests;
 pub mod turns;
 pub mod wire;
 
-use super::{ProvisionError, blueprints::Blueprints, reports::Reports};
+use super::{ProvisionError, blueprints::Blueprints, long_poll::LongPoll, reports::Reports};
 use crate::{
     directory::{
         Directory,
+        changes::Tracker,
         command::hosts::HostCommand,
-        read,
+        keys, read,
         record::hosts::{DesiredState, NodeRef},
     },
     limits::hosts::SILENT_AFTER,
@@ -33,7 +37,7 @@ use parking_lot::Mutex;
 use rules::Seen;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::time::Instant;
 use wire::Report;
 
@@ -69,13 +73,23 @@ pub struct Hosts {
     pub needed_for_shards: Mutex<Vec<(HostName, CellId)>>,
     /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
+    /// The cached list of hosts that need attention.
+    pub troubled: Mutex<Option<(Revision, Vec<wire::Host>)>>,
+    index: Mutex<(Tracker, Arc<index::Index>)>,
+    long_poll: LongPoll<orders::Shared>,
     clock: Clock,
 }
+
+/// The version of the index, the number of changed reports, and the number of hosts that report.
+pub type Revision = (u64, u64, usize);
 
 impl Hosts {
     pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
         Self {
             config,
+            troubled: Mutex::default(),
+            index: Mutex::new((Tracker::new(keys::META, keys::HOSTS), Arc::default())),
+            long_poll: LongPoll::new(directory.clone()),
             directory,
             blueprints,
             reports: Reports::new(SILENT_AFTER, clock.clone()),
@@ -105,8 +119,8 @@ impl Hosts {
     ///
     /// # Errors
     /// When the directory cannot be changed.
-    pub async fn forget_removed(&self) -> Result<(), ProvisionError> {
-        for host in self.all()? {
+    pub async fn forget_removed(&self, hosts: &[Seen]) -> Result<(), ProvisionError> {
+        for host in hosts {
             let Some(report) = host.current() else { continue };
             let is_gone = |node: &NodeRef| report.nodes.iter().all(|kept| kept.name() != node.name());
             for placed in host
@@ -115,7 +129,7 @@ impl Hosts {
                 .iter()
                 .filter(|placed| placed.desired == DesiredState::Remove && is_gone(&placed.node))
             {
-                self.desire(&host, &placed.node, None).await?;
+                self.desire(host, &placed.node, None).await?;
             }
         }
         Ok(())

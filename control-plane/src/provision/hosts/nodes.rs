@@ -41,7 +41,7 @@ impl Hosts {
         desired: DesiredState,
         applies: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
-        for host in self.all()? {
+        for host in self.of_cell(cell, |placed| applies(placed.node.node.node))? {
             let of_cell =
                 host.record.nodes.iter().filter(|placed| placed.node.cell == *cell && applies(placed.node.node.node));
             for placed in
@@ -140,7 +140,8 @@ impl Nodes for Hosts {
     }
 
     async fn keep_running(&self, of: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let hosts = self.all()?;
+        let hosts = self.of_cell(of.id, |placed| placed.node.node.node == node.node)?;
+        let hosts = if hosts.is_empty() { self.all()? } else { hosts };
         let is_old = of.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
         let unwished = match find(&hosts, of.id, node.node) {
             Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node)),
@@ -156,7 +157,7 @@ impl Nodes for Hosts {
     }
 
     fn may_run(&self, of: Of<'_>, node: NodeId, answers: bool) -> Result<bool, ProvisionError> {
-        let hosts = self.all()?;
+        let hosts = self.of_cell(of.id, |placed| placed.node.node.node == node)?;
         let Some((host, placed)) = find(&hosts, of.id, node) else { return Ok(answers) };
         // A silent host stops the node as soon as it is back. Until then routers do not know the node any more.
         let may_run = match host.current() {
@@ -185,9 +186,8 @@ impl Nodes for Hosts {
 
     async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
         self.wish_for(of.id, DesiredState::Remove, |_| true).await?;
-        self.forget_removed().await?;
-        let has_node = |host: &Seen| host.record.nodes.iter().any(|placed| placed.node.cell == *of.id);
-        let left: Vec<_> = self.all()?.into_iter().filter(has_node).collect();
+        self.forget_removed(&self.of_cell(of.id, |_| true)?).await?;
+        let left = self.of_cell(of.id, |_| true)?;
         Ok(match left.iter().find(|host| host.report.is_none() && self.reports.has_listened()) {
             Some(Seen { name, .. }) => {
                 Progress::Waits(format!("host {name} is not reporting; start it, or run `bulkhead host remove {name}`"))

@@ -2,20 +2,29 @@
 
 use super::{
     Hosts, programs,
-    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret},
+    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret, WorkerSetup},
 };
 use crate::{
     authority,
     directory::{
-        read,
-        record::hosts::{DesiredState, HostRecord, NodeRef, Turn},
+        format, read,
+        record::hosts::{DesiredState, HostRecord, NodeRef, Turn, WorkerRole},
     },
     limits::hosts::{CERTIFICATE_DAYS, REPORT_INTERVAL},
-    provision::{ProvisionError, local::files::to_toml, tokens::derive},
+    provision::{
+        ProvisionError,
+        local::files::to_toml,
+        long_poll::tag,
+        tokens::{self, derive},
+    },
 };
 use bulkhead_model::{HostName, api::control_plane::CellState};
 use bulkhead_replica::Reader;
+use bulkhead_service::auth::Token;
 use std::{fs, net::IpAddr, path::Path};
+
+/// The version of the index, the control plane's addresses, the directory's format, and whether routers are unrestricted.
+pub(super) type Shared = (u64, Vec<IpAddr>, u8, Option<bool>);
 
 fn text(file: &Path) -> Result<String, ProvisionError> {
     let text = fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })?;
@@ -31,7 +40,7 @@ impl Hosts {
     /// # Errors
     /// When the directory or a file cannot be read. The same holds for all calls below.
     pub fn orders(&self, view: &dyn Reader, name: &HostName, host: &HostRecord) -> Result<Orders, ProvisionError> {
-        let rollout = read::rollout(view)?;
+        let rollout = self.long_poll.rollout()?;
         let mut nodes = Vec::new();
         for placed in &host.nodes {
             let action = match placed.desired {
@@ -41,6 +50,7 @@ impl Hosts {
             };
             nodes.extend(action.map(|action| NodeOrder { node: placed.node.clone(), action }));
         }
+        let worker = self.worker(view, name, host)?;
         let duty = match &host.turn {
             Turn::None | Turn::AwaitsDrain => Duty::Serve,
             Turn::Restarting => Duty::Restart,
@@ -50,24 +60,60 @@ impl Hosts {
             version: host.version,
             duty,
             build: rollout.as_ref().map_or(host.build.as_str(), |rollout| rollout.build_of("", None)).into(),
-            builds: rollout.map(|rollout| programs::builds(name, host, &rollout)).unwrap_or_default(),
+            builds: rollout.map(|rollout| programs::builds(name, host, worker.is_some(), &rollout)).unwrap_or_default(),
             control_plane: self.control_plane(),
             control_plane_node: host.control_plane,
             router: host.router,
-            routers_are_unrestricted: self.routers_are_unrestricted(view)?,
+            routers_are_unrestricted: self.routers_are_unrestricted()?,
+            worker,
             nodes,
         })
     }
 
+    /// Waits until the host's orders no longer have the tag `known`, or the next report is due.
+    pub async fn wait_for_orders(&self, name: &HostName, known: &str) -> Result<(), ProvisionError> {
+        let shared = || {
+            let format = self.directory.replica().version();
+            Ok((self.index()?.version, self.control_plane(), format, self.routers_are_unrestricted()?))
+        };
+        let is_unchanged = || {
+            let view = self.directory.local_view();
+            let Some(host) = read::hosts::host(&view, name)? else { return Ok(false) };
+            Ok(tag(&self.orders(&view, name, &host)?) == known)
+        };
+        self.long_poll.wait(shared, is_unchanged).await
+    }
+
+    /// No host runs a worker before format 12, because until then the fleet can roll back to a build without the role.
+    fn worker(
+        &self,
+        view: &dyn Reader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<Option<WorkerSetup>, ProvisionError> {
+        let role = read::hosts::worker_role(view, name)?.or(host.control_plane.map(|_| WorkerRole::default()));
+        let is_upgraded = self.directory.replica().version() >= format::V12;
+        let Some(WorkerRole { region }) = role.filter(|_| is_upgraded) else { return Ok(None) };
+        let token = tokens::of_worker(&self.config.home().secret(FleetSecret::FleetKey), name.as_str())?;
+        Ok(Some(WorkerSetup { region, token: Secret(token) }))
+    }
+
+    /// The token of a host's worker. `None` unless the host exists and has the role.
+    pub fn worker_token(&self, name: &str) -> Result<Option<Token>, ProvisionError> {
+        let (Ok(name), view) = (name.parse::<HostName>(), self.directory.local_view()) else { return Ok(None) };
+        let Some(host) = read::hosts::host(&view, &name)? else { return Ok(None) };
+        Ok(self.worker(&view, &name, &host)?.map(|setup| Token::new(&setup.token.0).expect("64 hex digits")))
+    }
+
     /// One restricted router settles the question. Otherwise every router's host must have reported.
-    fn routers_are_unrestricted(&self, view: &dyn Reader) -> Result<Option<bool>, ProvisionError> {
-        // Every host asks twice a second, and the answer requires reading the records of all hosts.
+    fn routers_are_unrestricted(&self) -> Result<Option<bool>, ProvisionError> {
+        // Every host asks, and the answer requires reading the reports of all routers.
         let (mut cached, now) = (self.unrestricted_routers.lock(), self.clock.now());
         if let Some((_, answer)) = cached.filter(|(at, _)| now < *at + REPORT_INTERVAL) {
             return Ok(answer);
         }
-        let routers = read::hosts::hosts(view)?.into_iter().filter(|(_, host)| host.router);
-        let reported: Vec<_> = routers.map(|(name, _)| self.reports.of(&name)?.router_is_unrestricted).collect();
+        let reported: Vec<_> =
+            self.index()?.routers.iter().map(|(name, _)| self.reports.of(name)?.router_is_unrestricted).collect();
         let answer = match reported.contains(&Some(false)) {
             true => Some(false),
             false => reported.into_iter().reduce(Option::and).flatten(),
@@ -87,6 +133,7 @@ impl Hosts {
             control_plane_node: None,
             router: false,
             routers_are_unrestricted: None,
+            worker: None,
             nodes: Vec::new(),
         }
     }

@@ -3,7 +3,7 @@
 use super::{
     Hosts,
     rules::Seen,
-    wire::{Builds, CONTROL_PLANE, ROUTER, ports},
+    wire::{Builds, CONTROL_PLANE, ROUTER, WORKER, ports},
 };
 use crate::{
     directory::record::{hosts::HostRecord, rollout::BuildRollout},
@@ -17,20 +17,21 @@ use bulkhead_model::{HostName, NodeId};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// The processes of a host, each after the name that the host has for it.
-fn of_host(name: &HostName, host: &HostRecord) -> Vec<(String, Process)> {
+fn of_host(name: &HostName, host: &HostRecord, has_worker: bool) -> Vec<(String, Process)> {
     let at = |port| SocketAddr::new(host.address, port);
     let role = |role: &str, group, node, admin, s3| {
         (role.to_owned(), Process::silent(format!("{role}-{name}"), group, node, at(admin), s3))
     };
     let control_plane = host.control_plane.map(|node| role(CONTROL_PLANE, Group::ControlPlane, node, ports::API, None));
     let router = host.router.then(|| role(ROUTER, Group::Routers, NodeId(1), ports::ROUTER_ADMIN, Some(at(ports::S3))));
+    let worker = has_worker.then(|| role(WORKER, Group::Workers, NodeId(1), ports::WORKER_ADMIN, None));
     let nodes = host.running().map(|placed| (placed.name(), Process::of_node(&placed.cell, &placed.node)));
-    control_plane.into_iter().chain(router).chain(nodes).collect()
+    control_plane.into_iter().chain(router).chain(worker).chain(nodes).collect()
 }
 
 /// The builds in a host's orders.
-pub fn builds(name: &HostName, host: &HostRecord, rollout: &BuildRollout) -> Builds {
-    let all = of_host(name, host);
+pub fn builds(name: &HostName, host: &HostRecord, has_worker: bool, rollout: &BuildRollout) -> Builds {
+    let all = of_host(name, host, has_worker);
     let of = |(own, process): &(String, Process)| {
         let cell = if let Group::Cell(cell) = &process.group { Some(cell) } else { None };
         (own.clone(), rollout.build_of(&process.name, cell).to_owned())
@@ -55,11 +56,14 @@ impl Programs for Hosts {
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
         let described = |Seen { name, record, report }: Seen| {
-            of_host(&name, &record).into_iter().map(move |(own, process)| match &report {
+            // An older agent ignores the order to run a worker, and a rollout must not wait for that worker.
+            let has_worker = report.as_ref().is_some_and(|report| report.process(WORKER).is_some());
+            of_host(&name, &record, has_worker).into_iter().map(move |(own, process)| match &report {
                 Some(report) => Process {
                     running: report.process(&own).and_then(|process| process.running.clone()),
                     started_with: report.process(&own).and_then(|process| process.started_with.clone()),
                     is_excused: record.turn.is_out() || report.process(&own).is_some_and(|process| process.is_held),
+                    is_ready: own == WORKER && report.process(WORKER).is_some_and(|process| process.is_ready),
                     has_build: report.builds.iter().any(|known| known == build),
                     ..process
                 },

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::directory::record::{
-    hosts::{Machine, NodeRef, Roles},
+    hosts::{Machine, NodeRef, Roles, WorkerRole},
     rollout::Instance,
 };
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
@@ -25,6 +25,7 @@ pub mod ports {
     /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
     pub const ENDPOINT: u16 = 9005;
     pub const ENDPOINT_TLS: u16 = 9006;
+    pub const WORKER_ADMIN: u16 = 9008;
     /// S3, admin and peer of a cell's node. The second set is for a node that replaces one on the same host.
     pub const NODES: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
 }
@@ -74,6 +75,9 @@ pub struct Invite {
     pub roles: Roles,
     /// How long the token is valid.
     pub seconds: u64,
+    /// Also run a transfer worker. Control plane hosts always run one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<WorkerRole>,
 }
 
 /// Everything that `bulkhead host join` needs.
@@ -151,6 +155,15 @@ pub struct Orders {
     #[serde(default)]
     pub routers_are_unrestricted: Option<bool>,
     pub nodes: Vec<NodeOrder>,
+    #[serde(default)]
+    pub worker: Option<WorkerSetup>,
+}
+
+/// The settings of a host's transfer worker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WorkerSetup {
+    pub region: Option<String>,
+    pub token: Secret,
 }
 
 impl Orders {
@@ -246,11 +259,14 @@ pub struct Report {
     pub troubles: Vec<String>,
     /// When its certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
+    /// The tag of the last answer. While the orders are unchanged, the next answer is delayed for up to 10 seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_tag: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessReport {
-    /// [`CONTROL_PLANE`], [`ROUTER`], or a [`NodeRef::name`].
+    /// [`CONTROL_PLANE`], [`ROUTER`], [`WORKER`], or a [`NodeRef::name`].
     pub name: String,
     /// `None` if it does not run.
     pub running: Option<Running>,
@@ -279,6 +295,7 @@ pub enum Server {
     Node { cell: CellId, node: NodeId },
     Router { admin: SocketAddr, s3: SocketAddr },
     ControlPlane { node: NodeId, api: SocketAddr },
+    Worker { name: HostName, admin: SocketAddr },
 }
 
 /// The report of a supervisor, to every node of the control plane.
@@ -290,6 +307,9 @@ pub struct ServerReport {
     /// The last instance that ended because its supervisor was stopped.
     pub stopped: Option<Instance>,
     pub builds: Vec<String>,
+    /// The tag of the last answer. While the orders are unchanged, the next answer is delayed for up to 10 seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known_tag: Option<String>,
 }
 
 /// A server's part of the last rollout, as [`Builds`] is a host's.
@@ -302,10 +322,14 @@ pub struct ServerOrders {
     pub restarts: bool,
     pub next: Option<String>,
     pub on_trial: Option<String>,
+    /// Identifies these orders in the next report. Absent from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
 }
 
 pub const CONTROL_PLANE: &str = "control-plane";
 pub const ROUTER: &str = "router";
+pub const WORKER: &str = "worker";
 
 impl Report {
     pub fn process(&self, name: &str) -> Option<&ProcessReport> {
@@ -319,6 +343,9 @@ pub struct Answer {
     pub orders: Orders,
     /// The host's next certificate, when one is due.
     pub certificate: Option<String>,
+    /// Identifies these orders in the next report. Absent from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
 }
 
 /// A host, for operators.

@@ -146,6 +146,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
         control_plane_node: Some(NodeId(1)),
         router: roles.router,
         routers_are_unrestricted: None,
+        worker: None,
         nodes: Vec::new(),
     })?;
     replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
@@ -156,7 +157,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
 /// Enrols the first host through the same API as every other host.
 async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
-    let invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
+    let invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS, worker: None }).await?;
     let client = EnrolmentClient::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
     client.enrol(home, &plan.name, plan.address, machine).await.map(drop)
 }
@@ -165,7 +166,7 @@ async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machin
 async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
     let missing = plan.missing(&until(api, wait, |_| None).await?);
     for (number, az, roles) in &missing {
-        let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS };
+        let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS, worker: None };
         let invited = api.send(hosts::INVITE, &invite).await?;
         eprintln!(
             "On machine {number} ({}), run this before {}:\n  {}\n",
