@@ -86,7 +86,7 @@ pub struct World {
     router: Router,
     publisher: Arc<Publisher>,
     pub dir: TempDir,
-    admin: SocketAddr,
+    pub admin: SocketAddr,
 }
 
 impl World {

@@ -94,14 +94,14 @@ fn slow(what: &str, own: DiskLatency, median: Option<u64>) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use bulkhead_model::{
         Timestamp,
         api::cell::{CensusStorage, DiskCondition, DiskStorage, ScrubStorage, TrashStorage},
     };
 
-    fn answer(node: u64, samples: u64, p99_milliseconds: u64) -> Answer {
+    pub fn answer(node: u64, samples: u64, p99_milliseconds: u64) -> Answer {
         let sync = DiskLatency { samples, p99_microseconds: p99_milliseconds * 1_000 };
         let disk = DiskStorage {
             condition: DiskCondition::Healthy,

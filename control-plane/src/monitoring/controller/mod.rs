@@ -3,6 +3,8 @@
 
 pub mod probes;
 mod rotation;
+#[cfg(test)]
+mod tests;
 
 use super::{
     plan::{cells, lasting, look},

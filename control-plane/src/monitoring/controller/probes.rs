@@ -284,6 +284,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_round_uses_two_of_many_routers_and_remembers_one_that_failed() {
+        let world = World::start().await;
+        let mut prober = prober(&world, "c1").await;
+        prober.signer = Some(Signer::of_probes("secret".into()));
+        let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
+        prober.round(&routers).await;
+        let probed = crate::monitoring::read::probed(&world.cx.directory.local_view(), &prober.cell).expect("readable");
+        assert_eq!((probed.breaches[0].failed, prober.routers.failing), (8, Some(routers[0])));
+    }
+
+    #[tokio::test]
     async fn a_failure_that_could_not_be_recorded_is_recorded_with_the_next_round() {
         let (down, up) = (World::start().await, World::start().await);
         let mut prober = prober(&down, "c1").await;
