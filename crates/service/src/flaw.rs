@@ -80,18 +80,18 @@ pub async fn strikes(method: &http::Method) -> Option<Strike> {
     let request = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
     match flaw {
         Flaw::Fails => return request.is_multiple_of(FLAW_FAILS_ONE_IN).then_some(Strike::Failure),
-        Flaw::Slow(by) | Flaw::Far(by) => Box::pin(tokio::time::sleep(*by)).await,
+        Flaw::Slow(by) => Box::pin(tokio::time::sleep(*by)).await,
         Flaw::Leaks if request <= FLAW_LEAKS_MAX => _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak()),
         Flaw::Crashes if method == http::Method::DELETE => std::process::abort(),
         Flaw::Forgets if method == http::Method::GET => return Some(Strike::NotFound),
-        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges => {}
+        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges | Flaw::Far(_) => {}
     }
     None
 }
 
-/// Takes as long as a round trip to a distant region, if this node is to seem in one.
+/// Delays a transfer call, if this node is to seem slow or in a distant region.
 pub async fn travel() {
-    if let Some(Flaw::Far(by)) = OWN.get() {
+    if let Some(Flaw::Far(by) | Flaw::Slow(by)) = OWN.get() {
         tokio::time::sleep(*by).await;
     }
 }

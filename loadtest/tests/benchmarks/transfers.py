@@ -66,15 +66,15 @@ def start(fleet):
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
 
 
-def fill_and_delay(sources, milliseconds):
-    """Fills the accounts of one fleet, and restarts their cells with a delay on every request."""
+def fill_and_delay(sources, flaw):
+    """Fills the accounts of one fleet, and restarts their cells with a delay. `far` delays transfer calls, and `slow` also S3 requests."""
     fleet = sources[0].fleet
     for source in sources:
         source.fill()
     build = json.loads(run(f"{fleet.programs}/bulkhead", "about"))["build"]
     nodes = [f"{cell}-{number}" for cell in {source.account.cell() for source in sources} for number in (1, 2, 3)]
     fleet.run("node", "stop", *nodes)
-    fleet.run("node", "start", *nodes, env={"BULKHEAD_FLAWS": f"{build}=far:{milliseconds}"})
+    fleet.run("node", "start", *nodes, env={"BULKHEAD_FLAWS": f"{build}={flaw}"})
     for source in sources:
         wait("the source cell", source.account.s3.list_buckets)
 
@@ -96,7 +96,7 @@ def measure(fleet, options):
     target.bucket("plain")
     large = Source(fleet, "large", LARGE_MIB * MIB, options.large_mib // LARGE_MIB)
     small = Source(fleet, "small", 4096, options.small_objects)
-    fill_and_delay([large, small], options.delay_ms)
+    fill_and_delay([large, small], f"slow:{options.delay_ms}")
     sides = {"standby": large.copy_to_standby, "GET and PUT": lambda: large.copy_with_s3(target, options.clients)}
     alternate(f"MiB/s with objects of {LARGE_MIB} MiB", large.count * LARGE_MIB, sides, options.rounds)
 
@@ -105,7 +105,7 @@ def measure(fleet, options):
         fleet.others.append(previous := Fleet(options.previous))
         start(previous)
         before = Source(previous, "small", 4096, small.count)
-        fill_and_delay([before], options.delay_ms)
+        fill_and_delay([before], f"far:{options.delay_ms}")
         sides["previous build"] = before.copy_to_standby
     alternate("Objects of 4 KiB per second", small.count, sides, options.rounds)
 
