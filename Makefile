@@ -23,7 +23,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -89,6 +89,10 @@ bench: build ## measure PUTs and GETs per second and their latency on a private 
 
 bench-disks: build ## measure throughput with one and six throttled disks per node, and the effect of a hung and a lost disk
 	@$(LOADTEST) disks
+
+bench-fleet: needs ## measure an optimised control plane with stand-in cells and the load of 200 routers (CELLS=10,100,1000)
+	@cargo build --release -p bulkhead -p bulkhead-control-plane --bins --example fleet_bench
+	@ulimit -n $$(ulimit -Hn) && $(CARGO_TARGET_DIR)/release/examples/fleet_bench --bin $(CARGO_TARGET_DIR)/release $(if $(CELLS),--cells $(CELLS))
 
 bench-coding: build ## measure the disk space, read rate and CPU time of erasure coding on private clusters
 	@$(LOADTEST) coding
