@@ -74,7 +74,7 @@ pub struct Config {
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the same value on all nodes.
     #[serde(default)]
     pub restore_days: u64,
-    /// Seconds between probes of each cell through each router's `s3` port. The maximum is 30, and 0 disables probes.
+    /// Seconds between probes of each cell through two routers' `s3` ports. The maximum is 30, and 0 disables probes.
     #[serde(default = "probe_seconds")]
     pub probe_seconds: u64,
     /// Lifetime of operator sessions in minutes. The maximum is 1440.

@@ -165,6 +165,7 @@ async fn what_accounts_have_reserved_and_what_others_hold_is_added_up() {
 async fn a_cell_that_runs_another_build_is_closed_until_a_cell_is_certified_with_it() {
     let world = World::start().await;
     let follow = headroom(&world, 0, 8);
+    follow.pass().await.expect("readable");
     world.cell.lock().build = Some("0.2.0".into());
     holds(&world, 0).await;
     follow.pass().await.expect("readable");
