@@ -61,3 +61,25 @@ async fn holdings_at(client: Client, node: SocketAddr, patience: Duration) -> Re
         error = is_silent => Err(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::{Router, routing::get};
+    use bulkhead_service::{
+        Env,
+        http::{Options, serve},
+    };
+
+    #[tokio::test]
+    async fn the_wait_for_a_sum_ends_when_the_node_fails_a_status_request() {
+        let routes = Router::new()
+            .route("/admin/v1/holdings", get(std::future::pending::<()>))
+            .route("/admin/v1/status", get("not JSON"));
+        let node = serve(&Env::for_tests(1), ([127, 0, 0, 1], 0).into(), Options::new("test"), routes)
+            .await
+            .expect("a free port");
+        let answer = holdings_at(Client::new(None, None), node.address, crate::limits::REQUEST_DEADLINE).await;
+        assert!(matches!(answer, Err(ClientError::Malformed(_))), "{answer:?}");
+    }
+}

@@ -65,6 +65,8 @@ pub struct FakeCell {
     pub failed: u64,
     /// What the cell holds; `None` if its build cannot list that.
     pub held: Option<Held>,
+    /// How long the next sum of the holdings takes.
+    pub sum_takes: std::time::Duration,
     /// If set, the response to every call.
     pub broken: Option<StatusCode>,
     /// The cell's build is older than documents and the setting `purging`.
@@ -129,6 +131,8 @@ async fn public_key(State(cell): State<Shared>) -> Result<axum::Json<PublicKey>,
 }
 
 async fn holdings(State(cell): State<Shared>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
+    let takes = std::mem::take(&mut cell.lock().sum_takes);
+    tokio::time::sleep(takes).await;
     let cell = cell.lock();
     if let Some(status) = cell.broken {
         return Err(status);

@@ -282,3 +282,21 @@ async fn an_unknown_key_is_not_called_invalid_while_the_table_is_being_replaced(
     let answer = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3(), Method::GET, "/", full("")).await;
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", text(&answer));
 }
+
+#[tokio::test]
+async fn the_table_is_fetched_only_if_its_digest_differs_or_the_control_plane_has_none() {
+    let fleet = Fleet::start(1).await;
+    let fetches_for = async |version, epoch| {
+        let (before, table) =
+            (fleet.control_plane.fetches(), table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]));
+        fleet.control_plane.replace(table.clone());
+        fleet.router.table.ask_for_refetch();
+        until(|| *fleet.router.table.load() == table).await;
+        fleet.control_plane.fetches() - before
+    };
+    assert_eq!(fetches_for(2, 2).await, 1);
+    assert_eq!(fetches_for(3, 2).await, 0, "only the version has changed");
+    assert_eq!(fetches_for(3, 3).await, 1, "the same version has other entries");
+    fleet.control_plane.grow_old();
+    assert_eq!(fetches_for(4, 3).await, 1);
+}

@@ -144,3 +144,13 @@ async fn deleting_a_key_and_an_account_leaves_tombstones() {
         Some(Epoch(1))
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_waits_for_a_large_cell_to_summarise_its_accounts() {
+    let world = World::start_unconfirmed().await;
+    world.propose(Command::Recover(RecoveryStep::Begin { fleet: FleetId(1), copy: None })).await;
+    world.cell.lock().held = Some(held());
+    world.cell.lock().sum_takes = crate::limits::CELL_CALL_DEADLINE + RECONCILE_INTERVAL;
+    keeper(&world).pass(&mut BTreeSet::new()).await.expect("a pass");
+    assert!(read::account(&world.cx.directory.local_view(), account(1)).expect("readable").is_some());
+}

@@ -5,7 +5,7 @@ use crate::{
     directory::command::{Command, DisasterCommand, RecoveryStep},
     testing::World,
 };
-use bulkhead_model::FleetId;
+use bulkhead_model::{FleetId, RoutingTable, routing::TableDigest};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -83,4 +83,23 @@ async fn cells_keep_their_settings_while_the_directory_is_recovered() {
     assert!(get(&world, poll).await["rules"].is_object());
     world.propose(Command::Recover(RecoveryStep::Doubt)).await;
     assert!(get(&world, poll).await["rules"].is_null());
+}
+
+#[tokio::test]
+async fn a_digest_confirms_a_table_across_a_restart_and_rejects_one_of_the_lost_history() {
+    let table =
+        async |world: &World| serde_json::from_value::<RoutingTable>(get(world, "/v1/routing").await).expect("a table");
+    let reproduced = async |world: &World, own: &RoutingTable| {
+        let digest = get(world, &format!("/v1/routing/digest?after={}", own.version)).await;
+        serde_json::from_value::<TableDigest>(digest).expect("a digest").reproduce(own)
+    };
+    let (lost, restored) = lost_and_restored().await;
+    let known = table(&lost).await;
+    assert_eq!(reproduced(&lost, &known).await.as_ref(), Some(&known));
+    lost.propose(DisasterCommand::BeginGeneration).await;
+    let ada = Value::from_iter([("name", "Ada"), ("email", "ada@example.com")]);
+    assert!(lost.call(Method::POST, "/v1/accounts", Some(ada)).await.0.is_success());
+    let later = table(&lost).await;
+    assert_eq!(reproduced(&lost, &known).await.as_ref(), Some(&later));
+    assert_eq!(reproduced(&restored, &later).await, None);
 }

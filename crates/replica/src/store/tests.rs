@@ -324,3 +324,23 @@ fn a_crash_at_any_step_of_an_installation_leaves_the_old_state_or_the_new_one_wh
         assert_eq!(value(&store.view(), LARGE), Some(b"three".to_vec()), "{step}");
     }
 }
+
+#[test]
+fn observers_learn_that_a_checkpoint_was_installed() {
+    struct Replaced(parking_lot::Mutex<bool>);
+
+    impl crate::Observer for Replaced {
+        fn written(&self, _: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {}
+
+        fn replaced(&self) {
+            *self.0.lock() = true;
+        }
+    }
+
+    let (dir, replaced) = (TempDir::new().expect("a directory"), Arc::new(Replaced(false.into())));
+    let store = open(&dir);
+    apply(&store, 3, b"three");
+    store.observers.write().push(Arc::<Replaced>::clone(&replaced));
+    store.replace(&checkpoint(&store, &dir), Some(&id(3))).expect("replaced");
+    assert!(*replaced.0.lock());
+}

@@ -10,13 +10,13 @@ use axum::{
 use bulkhead_model::{
     RoutingTable,
     api::control_plane::Changes,
-    routing::{Change, Versioned, binary},
+    routing::{Change, TableDigest, Versioned, binary},
 };
 use bulkhead_service::{
     Env,
     http::{Options, Running, serve},
 };
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 use tokio::sync::watch;
 
@@ -29,6 +29,8 @@ struct Published {
     /// The feed tells routers to fetch the whole table, and that request is never answered.
     is_reset: bool,
     is_fetching: bool,
+    /// How often the whole table was sent.
+    fetches: usize,
 }
 
 type Shared = Arc<watch::Sender<Published>>;
@@ -43,6 +45,7 @@ impl ControlPlane {
         let published = Arc::new(watch::Sender::new(Published { table, ..Published::default() }));
         let routes = Router::new()
             .route("/v1/routing", get(full))
+            .route("/v1/routing/digest", get(digest))
             .route("/v1/routing/changes", get(changes))
             .with_state(Arc::clone(&published));
         let running = serve(&Env::for_tests(3), any(), Options::new("api"), routes).await.expect("a free port");
@@ -78,6 +81,10 @@ impl ControlPlane {
         self.published.subscribe().wait_for(|published| published.is_fetching).await.expect("the sender lives");
     }
 
+    pub fn fetches(&self) -> usize {
+        self.published.borrow().fetches
+    }
+
     pub async fn stop(self) {
         self.running.stop().await;
     }
@@ -88,6 +95,7 @@ async fn full(State(published): State<Shared>, headers: HeaderMap) -> Response {
         published.send_modify(|published| published.is_fetching = true);
         return std::future::pending().await;
     }
+    published.send_modify(|published| published.fetches += 1);
     let published = published.borrow();
     let accepts = |accepted: &HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if published.is_old || !headers.get_all(header::ACCEPT).iter().any(accepts) {
@@ -95,6 +103,14 @@ async fn full(State(published): State<Shared>, headers: HeaderMap) -> Response {
     }
     let bytes: Vec<u8> = binary::pieces(&published.table).flatten().collect();
     ([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], bytes).into_response()
+}
+
+async fn digest(State(published): State<Shared>) -> Result<Json<TableDigest>, StatusCode> {
+    let Published { table, changes, is_old, is_reset, .. } = &*published.borrow();
+    if *is_old || *is_reset {
+        return Err(StatusCode::NOT_FOUND);
+    }
+    Ok(Json(TableDigest { version: table.version, digest: table.digest(), changes: changes.clone() }))
 }
 
 async fn changes(State(published): State<Shared>, Query(query): Query<HashMap<String, u64>>) -> Json<Changes> {
