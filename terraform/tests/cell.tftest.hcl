@@ -352,3 +352,18 @@ run "a_machine_starts_when_it_is_let_out_to_its_build_and_its_secrets" {
     error_message = "The rules are there as soon as a machine is."
   }
 }
+
+run "workers_in_other_regions_reach_only_the_admin_api" {
+  command = plan
+  module {
+    source = "./modules/cell"
+  }
+  variables {
+    control_plane = { api = ["10.64.33.10:9002"], security_group_id = "sg-control", worker_cidrs = ["10.65.0.0/16"] }
+  }
+
+  assert {
+    condition     = [for rule in aws_vpc_security_group_ingress_rule.workers : "${rule.cidr_ipv4} ${rule.from_port} ${rule.to_port}"] == ["10.65.0.0/16 9001 9001"]
+    error_message = "Each range gets one rule for the admin port."
+  }
+}

@@ -22,6 +22,7 @@ variables {
     machine_token = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/machine-a1B2c3"
     peer_token    = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/peer-a1B2c3"
     certify_key   = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/certify-a1B2c3"
+    worker_token  = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/worker-a1B2c3"
     authority     = "arn:aws:secretsmanager:eu-west-1:123456789012:secret:bulkhead/authority-a1B2c3"
   }
   cells = {
@@ -152,5 +153,21 @@ run "machines_start_after_the_endpoint_that_their_secrets_come_through" {
     # The id is unknown until the endpoint exists.
     condition     = module.network.secrets_endpoint != ""
     error_message = "The endpoint is there as soon as a machine is."
+  }
+}
+
+run "the_control_plane_gets_the_token_of_the_workers" {
+  command = plan
+  module {
+    source = "./environments/example"
+  }
+  variables {
+    workers      = { sha256 = "7777777777777777777777777777777777777777777777777777777777777777" }
+    worker_cidrs = ["10.65.0.0/16"]
+  }
+
+  assert {
+    condition     = length(module.worker) == 1 && alltrue([for script in module.control_plane.user_data : strcontains(script, ">/etc/bulkhead/worker.token")])
+    error_message = "Every node accepts the workers."
   }
 }

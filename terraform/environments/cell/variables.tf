@@ -55,6 +55,7 @@ variable "fleet" {
     control_plane = object({
       api               = list(string)
       security_group_id = string
+      worker_cidrs      = optional(list(string), [])
     })
     router_security_group_id = string
     image                    = string

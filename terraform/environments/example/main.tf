@@ -1,4 +1,4 @@
-# A fleet: network, control plane, routers, and the cells of the variable `cells`. All cells use the same module. Another entry creates another cell
+# A fleet: network, control plane, routers, workers, and the cells of the variable `cells`. All cells use the same module. Another entry creates another cell
 # and changes no existing one.
 
 provider "aws" {
@@ -47,6 +47,7 @@ module "control_plane" {
   kms_key_arn     = var.kms_key_arn
   blueprint_files = { aws-small = "${path.module}/../../../blueprints/aws-small.toml" }
   operator_cidrs  = var.operator_cidrs
+  worker_cidrs    = var.worker_cidrs
   secrets         = var.secrets
   new_fleet       = var.new_fleet
   restore_days    = 7
@@ -67,6 +68,21 @@ module "router" {
   control_plane   = module.control_plane.control_plane
   secrets         = local.common
   tags            = local.tags
+}
+
+module "worker" {
+  source             = "../../modules/worker"
+  count              = var.workers == null ? 0 : 1
+  name               = "bulkhead"
+  workers            = var.workers.count
+  network            = module.network.network
+  image              = var.image
+  build              = { version = var.builds.version, source = var.builds.source, sha256 = var.workers.sha256 }
+  kms_key_arn        = var.kms_key_arn
+  control_plane      = module.control_plane.control_plane
+  secrets            = var.secrets
+  backup_policy_arns = var.workers.backup_policy_arns
+  tags               = local.tags
 }
 
 module "cell" {

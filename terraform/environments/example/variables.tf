@@ -66,7 +66,29 @@ variable "secrets" {
     peer_token    = string
     certify_key   = string
     authority     = string
+    worker_token  = optional(string)
   })
+}
+
+variable "workers" {
+  description = "Transfer workers beside the control plane: the SHA-256 of bulkhead-worker, their number, and IAM policies for the backup target. Null: the control plane runs transfers itself."
+  type = object({
+    sha256             = string
+    count              = optional(number, 2)
+    backup_policy_arns = optional(list(string), [])
+  })
+  default = null
+
+  validation {
+    condition     = var.workers == null || var.secrets.worker_token != null
+    error_message = "workers requires secrets.worker_token."
+  }
+}
+
+variable "worker_cidrs" {
+  description = "Address ranges of transfer workers in other regions."
+  type        = list(string)
+  default     = []
 }
 
 variable "stamping" {

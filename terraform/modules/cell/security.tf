@@ -1,4 +1,5 @@
 # A node accepts connections only from routers (S3), from the control plane (admin, and S3 for certification) and from nodes of its cell (peer).
+# Transfer workers share the control plane's group, except for those in other regions.
 # There are no rules between cells.
 #
 # A security group holds 60 rules in each direction, so a cell adds rules only to its own. The groups at the other end allow the subnets of cells.
@@ -59,5 +60,16 @@ resource "aws_vpc_security_group_egress_rule" "builds" {
   from_port         = 443
   to_port           = 443
   description       = "the build, from S3 (${var.cell})"
+  tags              = local.tags
+}
+
+resource "aws_vpc_security_group_ingress_rule" "workers" {
+  for_each          = toset(var.control_plane.worker_cidrs)
+  security_group_id = local.cell
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = local.ports.admin
+  to_port           = local.ports.admin
+  description       = "workers in other regions (${var.cell})"
   tags              = local.tags
 }

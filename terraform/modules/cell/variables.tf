@@ -49,6 +49,7 @@ variable "control_plane" {
   type = object({
     api               = list(string)
     security_group_id = string
+    worker_cidrs      = optional(list(string), [])
   })
 }
 

@@ -40,12 +40,12 @@ module "machine" {
       "fleet.json" = jsonencode({ fleet = merge(var.stamping.fleet, { boundary_arn = module.stamping[0].boundary_arn }) })
     }
   )
-  secrets = {
+  secrets = merge({ for arn in var.secrets.worker_token[*] : "worker.token" => arn }, {
     "admin.token"   = var.secrets.admin_token
     "machine.token" = var.secrets.machine_token
     "peer.token"    = var.secrets.peer_token
     "certify.key"   = var.secrets.certify_key
-  }
+  })
   configs = {
     for node, az in local.nodes : node => join("", [local.restore, templatefile("${path.module}/config.toml.tftpl", {
       node    = node

@@ -3,6 +3,7 @@ output "control_plane" {
   value = {
     api               = local.apis
     security_group_id = aws_security_group.control.id
+    worker_cidrs      = var.worker_cidrs
   }
 }
 

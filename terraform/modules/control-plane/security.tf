@@ -86,3 +86,25 @@ resource "aws_vpc_security_group_egress_rule" "cells" {
   description       = "the S3 and admin APIs of cells"
   tags              = local.tags
 }
+
+resource "aws_vpc_security_group_ingress_rule" "workers" {
+  for_each          = toset(setsubtract(var.worker_cidrs, var.operator_cidrs))
+  security_group_id = local.control
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = local.ports.api
+  to_port           = local.ports.api
+  description       = "workers in other regions"
+  tags              = local.tags
+}
+
+resource "aws_vpc_security_group_egress_rule" "workers" {
+  for_each          = toset(var.worker_cidrs)
+  security_group_id = local.control
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = 9008
+  to_port           = 9008
+  description       = "health checks of workers in other regions"
+  tags              = local.tags
+}

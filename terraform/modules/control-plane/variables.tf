@@ -21,13 +21,14 @@ variable "blueprint_files" {
 }
 
 variable "secrets" {
-  description = "ARNs of secrets in Secrets Manager: the admin token, the token of routers and cells, the token between control-plane nodes, the seed of the key that signs certifications of cells, and the fleet's CA."
+  description = "ARNs of secrets in Secrets Manager: the admin token, the token of routers and cells, the token between control-plane nodes, the seed of the key that signs certifications of cells, the fleet's CA, and optionally the token of transfer workers."
   type = object({
     admin_token   = string
     machine_token = string
     peer_token    = string
     certify_key   = string
     authority     = string
+    worker_token  = optional(string)
   })
 }
 
@@ -74,6 +75,17 @@ variable "operator_cidrs" {
   validation {
     condition     = alltrue([for range in var.operator_cidrs : can(cidrhost(range, 0)) && tonumber(split("/", range)[1]) >= 8])
     error_message = "Each of operator_cidrs must be a range of at most a /8: the API is not open to the world."
+  }
+}
+
+variable "worker_cidrs" {
+  description = "Address ranges of transfer workers in other regions. They may call the control plane and the admin API of cells."
+  type        = list(string)
+  default     = []
+
+  validation {
+    condition     = alltrue([for range in var.worker_cidrs : can(cidrhost(range, 0)) && tonumber(split("/", range)[1]) >= 8])
+    error_message = "Each of worker_cidrs must be an address range no larger than /8."
   }
 }
 

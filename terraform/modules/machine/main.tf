@@ -16,6 +16,7 @@ locals {
       program    = var.program
       region     = var.region
       keeps_data = var.keeps_data
+      uses_role  = var.uses_role
       new_fleet  = var.new_fleet
       source     = "s3://${local.bucket[0]}/${local.binary}"
       sha256     = var.build.sha256

@@ -4,12 +4,12 @@ variable "name" {
 }
 
 variable "program" {
-  description = "The binary that the machines run: bulkhead-cell, bulkhead-router or bulkhead-control-plane."
+  description = "The binary that the machines run: bulkhead-cell, bulkhead-router, bulkhead-worker or bulkhead-control-plane."
   type        = string
 
   validation {
-    condition     = contains(["bulkhead-cell", "bulkhead-router", "bulkhead-control-plane"], var.program)
-    error_message = "program must be bulkhead-cell, bulkhead-router or bulkhead-control-plane."
+    condition     = contains(["bulkhead-cell", "bulkhead-router", "bulkhead-worker", "bulkhead-control-plane"], var.program)
+    error_message = "program must be bulkhead-cell, bulkhead-router, bulkhead-worker or bulkhead-control-plane."
   }
 }
 
@@ -74,6 +74,12 @@ variable "keeps_data" {
   description = "Whether machines keep data. If not, a machine whose first start fails shuts down, so that its Auto Scaling group replaces it."
   type        = bool
   default     = true
+}
+
+variable "uses_role" {
+  description = "Whether the server may use the machine's AWS role. A machine with tools always may."
+  type        = bool
+  default     = false
 }
 
 variable "path" {
