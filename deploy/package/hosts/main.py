@@ -135,6 +135,8 @@ def use(fleet):
     fleet.tenant.aws(one, "cp", str(large), f"s3://{BUCKET}/large")
     fleet.tenant.written["large"] = large.read_bytes()
     fleet.tenant.verify(fleet.client)
+    expected = {host.name for host in fleet.hosts[:3]}
+    until("each control plane host runs a worker", lambda: {worker["name"] for worker in fleet.json("worker list") or []} == expected)
     fleet.healthy()
     fleet.say("aws-cli wrote through one router, and boto3 read through the other")
 

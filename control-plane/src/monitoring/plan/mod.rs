@@ -51,7 +51,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     let mut found = of_control_plane(cx, &running, &heard(cx, &view)?, now);
     found.extend(rules::of_recovery(read::is_on_hold(&view)?, cx.trust.conflicts().len()));
     if let Some(hosts) = cx.provisioner.hosts() {
-        let shown = crate::hosts::plan::shown(cx, hosts, &view)?;
+        let shown = crate::hosts::plan::troubled(cx, hosts)?;
         let mut problems = shown.iter().filter_map(rules::of_host);
         if hosts.reports.has_listened() {
             found.extend(problems);
@@ -105,10 +105,14 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
 fn heard(cx: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
-    let (removed, hosts, mut heard) = (read::hosts::all_removed(view)?, read::hosts::hosts(view)?, cx.expiries.heard());
+    let (removed, hosts, mut heard) = (
+        read::hosts::all_removed(view)?,
+        cx.provisioner.hosts().map(|hosts| hosts.index()).transpose()?.unwrap_or_default(),
+        cx.expiries.heard(),
+    );
     let is_gone = |address| {
         removed.iter().any(|(_, host)| host.address == address)
-            && !hosts.iter().any(|(_, host)| host.router && host.address == address)
+            && !hosts.routers.iter().any(|(_, host)| host.address == address)
     };
     heard.retain(|(process, _)| !matches!(process, Process::Router { admin } if is_gone(admin.ip())));
     Ok(heard)
