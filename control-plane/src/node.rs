@@ -328,7 +328,7 @@ fn start_jobs(
     cx.control_pool(Standbys { inspections });
     cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
-    cx.control_pool(Replicators);
+    cx.control_pool(Replicators::default());
     cx.control_cells(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {

@@ -66,5 +66,9 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
     load.accounts.clear();
     jobs.jobs.retain(|job| job.failures > 0);
     let storage = storage::report(admin, |_| Vec::new());
-    Ok(Json(NodeSummary { status, load, storage, jobs, endpoint, replication_revision: None }))
+    let view = admin.index.local();
+    let revision = admin.calls.env.tasks.blocking(move || crate::moves::sources::revision(&view)).await;
+    // Without a revision, the control plane asks for the list and gets the error there.
+    let replication_revision = revision.ok().and_then(Result::ok);
+    Ok(Json(NodeSummary { status, load, storage, jobs, endpoint, replication_revision }))
 }

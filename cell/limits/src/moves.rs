@@ -50,6 +50,9 @@ pub const DESTINATIONS_MAX: usize = 16;
 pub const QUEUES_MAX: usize = 4_096;
 pub const QUEUED_MAX: usize = 128;
 pub const QUEUED_BYTES: usize = 2 << 20;
+/// Replicating accounts in one answer, and the destination buckets that are listed for each.
+pub const SOURCES_PER_CALL: usize = 512;
+pub const LISTED_DESTINATIONS_MAX: usize = 256;
 /// Unsent changes in one answer, after which it takes no further entry of the feed.
 pub const UNSENT_PER_CALL: usize = 256;
 /// Rescued messages that a node remembers, at 40 bytes each. A forgotten message may be delivered again.

@@ -31,9 +31,11 @@ pub const FAILOVER_ASK_PAUSE: Duration = Duration::from_millis(250);
 /// Regions that an account may name.
 pub const REGIONS_MAX: usize = 16;
 
-/// Interval at which each cell is asked for versions to replicate.
+/// Interval at which a replication job asks for new versions.
 pub const QUEUES_LOOK: Duration = Duration::from_secs(2);
-/// Queues of one cell that are worked on at once, and versions of one queue.
+/// Destination buckets that a job may learn of from queued versions, in addition to those that its cell lists.
+pub const UNLISTED_DESTINATIONS_MAX: usize = 1_024;
+/// Queues of one account that are worked on at once, and versions of one queue.
 pub const QUEUES_AT_ONCE: usize = 8;
 pub const REPLICAS_AT_ONCE: usize = 8;
 /// Versions in a row that a destination may leave without an answer before the rest of a pass goes on without it.

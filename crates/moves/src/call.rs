@@ -144,7 +144,7 @@ pub enum Call {
     },
     /// Fixes the region in the ARNs of the account's KMS keys, so that it survives a move. `Pin` does this too.
     KeepRegion,
-    /// Returns the buckets, of any account, that have versions to replicate: [`crate::replication::Queue`]s.
+    /// Returns the account's [`crate::replication::Queue`]s that have versions. For [`AccountId::PROBE`], and in older builds, returns those of all accounts.
     Queues,
     /// Returns the next versions of a queue: [`crate::replication::Queued`].
     Queued {
@@ -219,6 +219,10 @@ pub enum Call {
     BeginSeries {
         began: Epoch,
     },
+    /// Returns the next [`crate::replication::Sources`] of the cell, or none at the end.
+    ReplicationSources {
+        after: Option<AccountId>,
+    },
 }
 
 impl Call {
@@ -268,6 +272,7 @@ impl Call {
             | Self::RestoreObject(_)
             | Self::KeepRegion
             | Self::Queues
+            | Self::ReplicationSources { .. }
             | Self::Queued { .. }
             | Self::Deliver { .. }
             | Self::ReadFlattened { .. }

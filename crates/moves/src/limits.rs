@@ -32,6 +32,8 @@ pub const BATCH_PAGES_MAX: u32 = 16;
 /// Batches that a run holds at once, and batches of several pages that a worker holds.
 pub const BATCHES_PER_RUN: usize = 4;
 pub const BATCHES_PER_WORKER: u32 = 32;
+/// Backups that one worker writes at once. Each holds a pack and an index in memory.
+pub const BACKUPS_PER_WORKER: u32 = 4;
 /// A run exports no further batch after this time, so that its caller can report progress.
 pub const RUN_TIME: Duration = Duration::from_secs(5);
 /// Interval and timeout of a run's checks of which nodes respond and whether they are busy.

@@ -4,9 +4,9 @@
 //! the next kind, so a cell that hangs leaves room for all other pairs. A job queues one chunk at a time, so waiting jobs take turns.
 
 use crate::limits::{
-    BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET, CELL_WINDOW_BYTES, CHUNKS_AT_ONCE,
-    JOB_CHUNK_WEIGHT_MIN, JOB_WINDOW_BYTES, JOB_WINDOW_FIRST, PAIR_WINDOW_BYTES, RATE_BURST, SHARED_CHUNK_WEIGHT_MIN,
-    WORKER_WINDOW_BYTES,
+    BACKUPS_PER_WORKER, BATCHES_PER_WORKER, BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CALL_TIME_TARGET, CELL_WINDOW_BYTES,
+    CHUNKS_AT_ONCE, JOB_CHUNK_WEIGHT_MIN, JOB_WINDOW_BYTES, JOB_WINDOW_FIRST, PAIR_WINDOW_BYTES, RATE_BURST,
+    SHARED_CHUNK_WEIGHT_MIN, WORKER_WINDOW_BYTES,
 };
 use bulkhead_model::CellId;
 use bulkhead_service::env::Clock;
@@ -44,6 +44,7 @@ enum Budget {
     Target(CellId),
     Worker,
     Batches,
+    Backups,
 }
 
 /// The shared budgets that chunks between two cells need.
@@ -93,6 +94,7 @@ impl Window {
             Budget::Source(_) | Budget::Target(_) => CELL_WINDOW_BYTES,
             Budget::Worker => WORKER_WINDOW_BYTES,
             Budget::Batches => BATCHES_PER_WORKER,
+            Budget::Backups => BACKUPS_PER_WORKER,
         };
         let new = Arc::new(Semaphore::new(size as usize));
         budgets.retain(|_, known| known.strong_count() > 0);
@@ -109,6 +111,11 @@ impl Window {
     /// Reserves memory for a batch of several pages. Without it, a job continues with single pages.
     pub(crate) fn try_reserve_batch(&self) -> Option<OwnedSemaphorePermit> {
         self.budget(Budget::Batches).try_acquire_owned().ok()
+    }
+
+    /// Waits for the memory that writing a backup needs. All backups of a fleet may be given to the one worker that can reach their target.
+    pub async fn reserve_backup(&self) -> OwnedSemaphorePermit {
+        self.budget(Budget::Backups).acquire_owned().await.expect("budgets are never closed")
     }
 
     /// The bytes that the job may currently have in flight.

@@ -2,12 +2,40 @@
 
 use crate::{
     Link, Pace,
-    call::{Blob, Call, Failure},
+    call::{self, Blob, Call, Failure},
     transfer,
 };
 use bulkhead_model::AccountId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The accounts of a cell that have replication rules or queued versions, each with the destination buckets of its rules.
+pub type Sources = BTreeMap<AccountId, BTreeSet<String>>;
+
+/// A digest that tells the control plane whether its list is current.
+pub fn revision(sources: &Sources) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&call::encode(sources))
+}
+
+/// Lists the sources of a cell, through a link for [`AccountId::PROBE`]. An older build lists only accounts with queued versions, and no destinations.
+///
+/// # Errors
+/// When the cell fails.
+pub async fn sources(cell: &Link) -> Result<Sources, Failure> {
+    let mut all = Sources::new();
+    loop {
+        let after = all.keys().next_back().copied();
+        match cell.call::<Sources>(&Call::ReplicationSources { after }).await {
+            Err(failure) if failure.is_unreadable() => {
+                let queues: Vec<Queue> = cell.call(&Call::Queues).await?;
+                return Ok(queues.into_iter().map(|queue| (queue.account, BTreeSet::new())).collect());
+            }
+            Ok(page) if page.keys().next_back().copied() <= after => return Ok(all),
+            page => all.extend(page?),
+        }
+    }
+}
 
 /// The versions of one bucket that are pending, or those that have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

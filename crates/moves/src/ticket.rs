@@ -109,6 +109,7 @@ impl Grant {
             | Call::Try { .. }
             | Call::Inspect { .. }
             | Call::Holdings
+            | Call::ReplicationSources { .. }
             | Call::Unsent { .. }
             | Call::IsProvisional
             | Call::PutBack { .. }

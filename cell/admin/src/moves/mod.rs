@@ -30,6 +30,7 @@ pub mod replicas;
 pub mod rescue;
 mod restore_object;
 mod secrets;
+pub mod sources;
 mod spill;
 pub mod standby;
 #[cfg(test)]
@@ -199,7 +200,8 @@ impl Moves {
             }
             Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
             Call::KeepRegion => encode(self.keep_region(account).await),
-            Call::Queues => encode(self.queues().await),
+            Call::Queues => encode(self.queues(account).await),
+            Call::ReplicationSources { after } => encode(self.replication_sources(after).await),
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),
             Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
             Call::ReadFlattened { replica, blob, index } => encode(self.read_replica(&replica, (blob, index)).await),

@@ -1,6 +1,6 @@
 //! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks permissions.
 
-use super::{Moves, error::MoveError, objects::Incoming, secrets::Message};
+use super::{Moves, error::MoveError, objects::Incoming, secrets::Message, sources};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
     format::{self, Record},
@@ -16,7 +16,7 @@ use bulkhead_cell_ops::replication::{self as rights, Role};
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     call::{Chunk, Failure, Receipt},
-    replication::{Outcome, Queue, Queued, Settled},
+    replication::{Outcome, Queue, Queued, Settled, Sources},
 };
 use bulkhead_replica::{Reader, StoreError};
 use bytes::Bytes;
@@ -89,13 +89,19 @@ fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, S
 }
 
 impl Moves {
-    /// Uses a local, possibly stale view. The control plane polls continuously, so the next poll finds anything missed.
-    pub(super) async fn queues(&self) -> Result<Vec<Queue>, MoveError> {
+    /// Uses a local, possibly stale view. A worker polls continuously, so the next poll finds anything missed.
+    pub(super) async fn queues(&self, account: AccountId) -> Result<Vec<Queue>, MoveError> {
         let view = self.cell.index.local();
         if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
             return Ok(Vec::new());
         }
-        Ok(self.cell.env.tasks.blocking(move || all_queues(&view)).await??)
+        let list =
+            move || if account == AccountId::PROBE { all_queues(&view) } else { sources::queues_of(&view, account) };
+        Ok(self.cell.env.tasks.blocking(list).await??)
+    }
+
+    pub(super) async fn replication_sources(&self, after: Option<AccountId>) -> Result<Sources, MoveError> {
+        Ok(self.read(move |view| Ok(sources::page(view, after)?)).await?.0)
     }
 
     pub(super) async fn queued(&self, queue: Queue, after: Bytes) -> Result<Vec<Queued>, MoveError> {

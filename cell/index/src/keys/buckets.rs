@@ -63,6 +63,8 @@ pub const FENCES: [u8; 1] = [FENCE];
 pub const LIFECYCLES: [u8; 1] = [LIFECYCLE];
 /// Prefix of the keys of [`logging`].
 pub const LOGGINGS: [u8; 1] = [LOGGING];
+/// Prefix of the keys of [`replication`].
+pub const REPLICATIONS: [u8; 1] = [BucketTag::Replication as u8];
 
 /// The bucket of this name.
 pub fn by_name(name: &str) -> Row<Bucket> {

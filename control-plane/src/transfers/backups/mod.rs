@@ -9,3 +9,4 @@ pub mod endpoints;
 pub(crate) mod plan;
 pub mod read;
 pub mod record;
+pub mod task;

@@ -1,34 +1,42 @@
-//! Replicates pending versions to their destination buckets. Runs only on the leader.
-//!
-//! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered twice.
+//! Runs one [replication job](super::task) for each account that has rules or queued versions. Runs only on the leader and keeps no durable state.
 
+use super::{
+    plan::{self, Destinations},
+    task::Replicated,
+};
 use crate::{
     cell_client::CellError,
     context::{Context, workers::Pool},
-    directory::{DirectoryError, read, rules::cell},
-    limits::standbys::{
-        FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
-        SILENCES_MAX,
-    },
-    transfers::moves::plan::pace,
+    directory::{DirectoryError, changes::Tracker, keys, rules::cell},
+    dispatch::Update,
+    limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link,
-    call::{Call, Failure},
-    replication::{self, Outcome, Queue, Queued, Settled},
+    call::Failure,
+    replication::{self, Sources},
 };
-use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream, stream::FuturesUnordered};
-use parking_lot::Mutex;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{AbortHandle, BoxFuture, abortable, join_all, select_all},
+    stream::FuturesUnordered,
 };
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
 
-/// The controller of replication. Each cell has a worker, so that no cell waits for another.
-pub struct Replicators;
+/// The controller of replication. No cell waits for another.
+pub struct Replicators {
+    buckets: Tracker,
+    /// Signals that a bucket was created or deleted.
+    buckets_changed: watch::Sender<()>,
+}
+
+impl Default for Replicators {
+    fn default() -> Self {
+        Self { buckets: Tracker::new(keys::BUCKETS, ""), buckets_changed: watch::Sender::new(()) }
+    }
+}
 
 impl Pool for Replicators {
     const NAME: &'static str = "replication";
@@ -36,172 +44,173 @@ impl Pool for Replicators {
     type Work = CellId;
     type Error = CellError;
 
-    fn due(&mut self, cx: &Context, _: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        let cells = read::cells(&cx.directory.local_view())?.into_iter();
-        Ok(cells.filter(|(_, record)| cell::is_routed(&record.state)).map(|(id, _)| id).collect())
+    fn due(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
+        if self.buckets.take_changed(&cx.directory) {
+            self.buckets_changed.send_replace(());
+        }
+        let cells = cx.directory.local_cells()?;
+        let new = cells.iter().filter(|(id, record)| cell::is_routed(&record.state) && !running.contains(*id));
+        Ok(new.map(|(id, _)| id.clone()).collect())
     }
 
     fn worker(&self, cx: Context, work: CellId) -> BoxFuture<'static, Result<(), CellError>> {
+        let buckets_changed = self.buckets_changed.subscribe();
         Box::pin(async move {
-            one_cell(&cx, &work).boxed().await?;
+            one_cell(&cx, &work, buckets_changed).boxed().await?;
             tokio::time::sleep(QUEUES_LOOK).await;
             Ok(())
         })
     }
 }
 
-/// How far the work on a queue is.
-struct Pass {
-    after: Bytes,
-    /// When its next page is due.
-    due: Instant,
-    /// The pause after this pass, if it leaves versions in the queue.
-    pause: Duration,
-    has_left_some: bool,
-    /// Consecutive timeouts per destination. After [`SILENCES_MAX`], the destination is skipped for the rest of the pass.
-    silent: BTreeMap<String, usize>,
-}
-
-/// Processes a cell's queues one page at a time, most overdue first, until the cell's membership changes.
-async fn one_cell(cx: &Context, id: &CellId) -> Result<(), CellError> {
+/// Runs the jobs of a cell's accounts until the cell's membership changes.
+async fn one_cell(cx: &Context, id: &CellId, buckets_changed: watch::Receiver<()>) -> Result<(), CellError> {
     let nodes = cx.cells.addresses(id)?;
     let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
-    let (mut waiting, mut begun) = (BTreeMap::<Queue, Pass>::new(), BTreeSet::new());
-    let (mut running, mut asking, mut look) = (FuturesUnordered::new(), FuturesUnordered::new(), interval(QUEUES_LOOK));
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut begun, mut running) =
+        (BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new(), FuturesUnordered::new());
+    let mut revision = replication::revision(&Sources::new());
+    let mut next = changed_sources(cx, &cell, revision).boxed();
     while cx.cells.addresses(id)? == nodes {
-        let now = cx.env.clock.now();
-        let mut due: Vec<_> =
-            waiting.iter().filter(|(_, pass)| pass.due <= now).map(|(queue, pass)| (pass.due, *queue)).collect();
-        due.sort_unstable();
-        for (_, queue) in due.into_iter().take(QUEUES_AT_ONCE - running.len()) {
-            let (Some(pass), cell) = (waiting.remove(&queue), cell.fork()) else { continue };
-            begun.insert(queue);
-            running.push(async move { (queue, advance(cx, &cell, queue, pass).await) }.boxed());
-        }
-        tokio::select! {
-            Some((queue, pass)) = running.next() => {
-                begun.remove(&queue);
-                waiting.extend(pass.map(|pass| (queue, pass)));
+        let changed = tokio::select! {
+            Some(_) = running.next() => continue,
+            changed = &mut next => changed,
+        };
+        if let Some(sources) = changed {
+            revision = replication::revision(&sources);
+            for (_, (_, job)) in begun.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
+                job.abort();
             }
-            Some(found) = asking.next() => {
-                // A cell that is down, or of an older build, has nothing to send. `health` names the former.
-                let found: Vec<Queue> = Result::unwrap_or_default(found);
-                waiting.retain(|queue, _| found.contains(queue));
-                for queue in found.into_iter().filter(|queue| !begun.contains(queue)) {
-                    waiting.entry(queue).or_insert_with(|| Pass::new(now, QUEUE_PAUSE_FIRST));
-                }
-            }
-            _ = look.tick() => if asking.is_empty() {
-                asking.push(cell.call::<Vec<Queue>>(&Call::Queues).boxed());
+            for (account, buckets) in sources {
+                begun.entry(account).or_insert_with(|| {
+                    let (job, handle) =
+                        abortable(one_account(cx, (id, account), buckets.clone(), buckets_changed.clone()).boxed());
+                    running.push(job);
+                    (buckets, handle)
+                });
             }
         }
+        let cell = &cell;
+        next = cx.env.clock.pause(QUEUES_LOOK).then(move |()| changed_sources(cx, cell, revision)).boxed();
     }
     Ok(())
 }
 
-impl Pass {
-    fn new(due: Instant, pause: Duration) -> Self {
-        Self { after: Bytes::new(), due, pause, has_left_some: false, silent: BTreeMap::new() }
+/// Lists a cell's replicating accounts, unless its summary has the `known` revision.
+async fn changed_sources(cx: &Context, cell: &Link, known: u64) -> Option<Sources> {
+    if cx.watch.report(&cell.cell).and_then(|report| report.replication_revision()) == Some(known) {
+        return None;
     }
+    // The jobs of a cell that is down continue, and `health` reports the cell.
+    replication::sources(cell)
+        .await
+        .inspect_err(|failure| tracing::debug!(%failure, "cannot list replication rules"))
+        .ok()
 }
 
-/// Works on the next page of a queue. Returns how to continue; `None` if the queue is empty.
-async fn advance(cx: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
-    let has_more = page(cx, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
-        tracing::warn!(account = %queue.account, %failure, "replication failed and will be retried");
-        pass.has_left_some = true;
-        false
-    });
-    let (now, most) = (cx.env.clock.now(), if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX });
-    if has_more {
-        return Some(Pass { due: now, ..pass });
-    }
-    pass.has_left_some.then(|| Pass::new(now + pass.pause, (pass.pause * 2).min(most)))
-}
-
-/// Returns false at the end of the queue.
-async fn page(cx: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
-    let versions: Vec<Queued> = cell.call(&Call::Queued { queue, after: pass.after.clone() }).await?;
-    let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
-    let (silent, count) = (Mutex::new(std::mem::take(&mut pass.silent)), versions.len());
-    let one = |version| replicate(cx, (cell, queue.account), version, &silent).boxed();
-    let ended: Vec<_> = stream::iter(versions).map(one).buffer_unordered(REPLICAS_AT_ONCE).collect().await;
-    let (mut settled, mut last_failure) = (Vec::new(), None);
-    for (version, failure) in ended {
-        let outcome = match &failure {
-            None => Some(version.outcome),
-            Some(Failure::Permanent(_)) => Some(Outcome::Failed).filter(|_| !queue.has_failed),
-            Some(Failure::Transient(_)) => None,
-        };
-        let result = failure.as_ref().map_or("completed", |failure| {
-            if matches!(failure, Failure::Permanent(_)) { "failed" } else { "postponed" }
-        });
-        metrics::counter!("bulkhead_replicas_total", "result" => result).increment(1);
-        settled.extend(outcome.map(|outcome| Settled { outcome, ..version }));
-        last_failure = failure.or(last_failure);
-    }
-    if let Some(failure) = last_failure {
-        tracing::warn!(account = %queue.account, %failure, "some versions failed to replicate and will be retried");
-    }
-    (pass.after, pass.silent, pass.has_left_some) =
-        (last, silent.into_inner(), pass.has_left_some || settled.len() < count);
-    if !settled.is_empty() {
-        cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: settled }).await?;
-    }
-    Ok(true)
-}
-
-/// Delivers a version to every destination, even if some fail. A permanent failure takes precedence over a transient one.
-async fn replicate(
+/// Keeps an account's job running, and replaces it when its destinations change.
+async fn one_account(
     cx: &Context,
-    (cell, owner): (&Link, AccountId),
-    Queued { place, revision, replicas }: Queued,
-    silent: &Mutex<BTreeMap<String, usize>>,
-) -> (Settled, Option<Failure>) {
-    let outcome = if replicas.as_ref().is_ok_and(Vec::is_empty) { Outcome::Dropped } else { Outcome::Completed };
-    let mut failure = replicas.as_ref().err().cloned();
-    for (bucket, replica) in replicas.unwrap_or_default() {
-        let delivered = async {
-            if silent.lock().get(&bucket) >= Some(&SILENCES_MAX) {
-                return Err(Failure::Transient(format!("bucket {bucket} is temporarily not accepting replicas")));
+    source: (&CellId, AccountId),
+    listed: BTreeSet<String>,
+    mut buckets_changed: watch::Receiver<()>,
+) {
+    let (account, mut buckets) = (source.1, listed.clone());
+    loop {
+        let attempt = async {
+            let destinations = plan::locate(cx, account, &buckets).map_err(transient)?;
+            tokio::select! {
+                biased;
+                changed = relocated(cx, account, &destinations, &mut buckets_changed).boxed() => {
+                    changed.map(|()| BTreeSet::new()).map_err(transient)
+                }
+                unknown = supervise(cx, source, &destinations).boxed() => unknown,
             }
-            replication::deliver(cell, &destination(cx, owner, &bucket).await?, replica, &pace(cx)).await
         };
-        match delivered.await {
-            Ok(()) => drop(silent.lock().remove(&bucket)),
-            Err(Failure::Permanent(why)) => failure = Some(Failure::Permanent(format!("bucket {bucket}: {why}"))),
-            Err(transient) => {
-                *silent.lock().entry(bucket).or_default() += 1;
-                failure = failure.or(Some(transient));
+        match attempt.await {
+            Ok(unknown) if buckets.len() > listed.len() + UNLISTED_DESTINATIONS_MAX => buckets = &listed | &unknown,
+            Ok(unknown) => buckets.extend(unknown),
+            Err(failure) => {
+                tracing::warn!(%account, %failure, "replication failed and will be retried");
+                cx.env.clock.pause(QUEUES_LOOK).await;
             }
         }
     }
-    (Settled { place, revision, outcome }, failure)
 }
 
-/// The link to the owner of a bucket, if data of the account `source` may go there.
-async fn destination(cx: &Context, source: AccountId, bucket: &str) -> Result<Link, Failure> {
-    let find = || {
-        let view = cx.directory.local_view();
-        let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {
-            return Ok(Err("the bucket does not exist".into()));
-        };
-        let Some(home) = read::account(&view, owner)?.map(|known| known.cell) else {
-            return Ok(Err("the bucket's owner was not found".into()));
-        };
-        let region = read::cell(&view, &home)?
-            .map(|record| record.region(cx.provisioner.region()).to_owned())
-            .unwrap_or_default();
-        let Some(allowed) = read::account(&view, source)?.map(|known| known.regions) else {
-            return Ok(Err("the source account's allowed regions are missing from the directory".into()));
-        };
-        if !allowed.is_empty() && !allowed.contains(&region) {
-            return Ok(Err(format!("it is in {region}, which is not an allowed region for the account")));
+fn transient(error: DirectoryError) -> Failure {
+    Failure::Transient(error.to_string())
+}
+
+/// Waits until the directory no longer agrees with `destinations`.
+async fn relocated(
+    cx: &Context,
+    account: AccountId,
+    destinations: &Destinations,
+    buckets_changed: &mut watch::Receiver<()>,
+) -> Result<(), DirectoryError> {
+    let buckets = destinations.keys().cloned().collect();
+    loop {
+        let mut watches: Vec<_> =
+            plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch(id)).collect();
+        if plan::locate(cx, account, &buckets)? != *destinations {
+            return Ok(());
         }
-        Ok::<_, DirectoryError>(Ok((owner, home)))
+        let any_account: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();
+        // The pause limits the cost in a fleet that creates buckets all the time.
+        let any_bucket = async {
+            cx.env.clock.pause(QUEUES_LOOK).await;
+            buckets_changed.changed().await
+        };
+        tokio::select! {
+            _ = select_all(any_account) => {}
+            Ok(()) = any_bucket => {}
+        }
+    }
+}
+
+/// Runs a job until a cell that was left out answers, or the worker finds destinations that it does not know. Returns those destinations.
+async fn supervise(
+    cx: &Context,
+    source: (&CellId, AccountId),
+    destinations: &Destinations,
+) -> Result<BTreeSet<String>, Failure> {
+    let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
+    let left_out = unreachable(cx, source, &cells).await;
+    let (accesses, task) = plan::job(source, destinations, &left_out);
+    let (mut job, mut counted) = (cx.dispatcher.job(source.1, accesses, task), Replicated::default());
+    let left_out: BTreeSet<_> = left_out.into_keys().collect();
+    let mut has_returned = Box::pin(async {
+        loop {
+            cx.env.clock.pause(QUEUES_LOOK).await;
+            if unreachable(cx, source, &left_out).await.len() < left_out.len() {
+                break;
+            }
+        }
+    });
+    while counted.unknown.is_empty() {
+        let (Update::Progress(report) | Update::Done(report)) = tokio::select! {
+            () = &mut has_returned, if !left_out.is_empty() => break,
+            update = job.next() => update?,
+        };
+        for (result, attempts) in report.since(&counted).into_iter().filter(|(_, attempts)| *attempts > 0) {
+            metrics::counter!("bulkhead_replicas_total", "result" => result).increment(attempts);
+        }
+        counted = report;
+    }
+    Ok(counted.unknown)
+}
+
+/// The cells for which no ticket can be issued. Any of them would keep the whole job from starting.
+async fn unreachable(
+    cx: &Context,
+    source: (&CellId, AccountId),
+    cells: &BTreeSet<CellId>,
+) -> BTreeMap<CellId, Failure> {
+    let probe = |cell: CellId| {
+        let access = plan::sender(source, &cell);
+        async move { Some((cell, cx.cells.ticket(&access, cx.env.clock.wall()).await.err()?)) }.boxed()
     };
-    let (owner, home) = find().map_err(|error| Failure::Transient(error.to_string()))?.map_err(Failure::Permanent)?;
-    let link = cx.cells.link(&home, owner).await.map_err(|error| Failure::Transient(error.to_string()))?;
-    link.ok_or_else(|| Failure::Permanent("the cell has been written off".into()).of(&home))
+    let probes: Vec<_> = cells.iter().cloned().map(probe).collect();
+    join_all(probes).await.into_iter().flatten().collect()
 }

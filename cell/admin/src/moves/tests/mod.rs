@@ -7,6 +7,7 @@ mod pages;
 mod raw_room;
 mod series;
 mod sharing;
+mod sources;
 mod spill;
 mod tickets;
 

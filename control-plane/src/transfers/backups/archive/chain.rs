@@ -4,10 +4,10 @@ use super::{
     Archive, BackupError,
     cipher::{Cipher, OVERHEAD},
 };
-use crate::limits::backups::{READ_BYTES_MAX, SUMMARIES_AT_ONCE};
+use crate::limits::backups::{GAPS_MAX, READ_BYTES_MAX, SUMMARIES_AT_ONCE};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::BackupPoint};
 use bulkhead_moves::{
-    backup::{BackupKey, Catalogue},
+    backup::Catalogue,
     call::{Blob, Proof},
 };
 use bytes::Bytes;
@@ -120,11 +120,11 @@ pub fn began(name: &str) -> Option<Timestamp> {
 }
 
 pub struct Chain {
+    pub(super) account: AccountId,
     pub name: String,
     /// `ACCOUNT/NAME`
     pub(super) path: String,
     pub(super) cipher: Cipher,
-    pub(super) secrets: BackupKey,
     /// The summary of each index in order, with the offset of its first page.
     pub summaries: Vec<(Summary, u64)>,
     /// Why later indexes cannot be used.
@@ -136,11 +136,15 @@ pub struct Chain {
 impl Chain {
     pub(super) fn new(archive: &Archive, account: AccountId, name: String) -> Self {
         let path = format!("{account}/{name}");
-        let (cipher, secrets) = archive.key.of_chain(&path);
-        Self { name, path, cipher, secrets, summaries: Vec::new(), damage: None, files: Vec::new() }
+        let cipher = Cipher::new(&archive.key.files(&path));
+        Self { account, name, path, cipher, summaries: Vec::new(), damage: None, files: Vec::new() }
     }
 
-    pub(super) async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
+    /// Reads the summaries, which contain no objects.
+    ///
+    /// # Errors
+    /// When the target fails. Damage only ends the list of summaries.
+    pub async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
         let mut chain = Self::new(archive, account, name);
         let names = archive.store.list(&format!("{}/", chain.path)).await?;
         let last = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
@@ -251,10 +255,14 @@ impl Chain {
 }
 
 pub(super) fn damaged(file: &str) -> BackupError {
-    BackupError::Damaged { file: file.to_owned(), why: "damaged" }
+    BackupError::Damaged { file: file.to_owned(), why: "damaged".into() }
 }
 
 pub(super) async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
-    let missing = || BackupError::Damaged { file: file.to_owned(), why: "missing" };
-    archive.store.read(file, Some(range)).await?.ok_or_else(missing)
+    let (bytes, mut gaps) = (archive.store.read(file, Some(range.clone())).await?, archive.gaps.lock());
+    let end = range.start + bytes.as_ref().map_or(0, Bytes::len) as u64;
+    if end < range.end && gaps.len() < GAPS_MAX {
+        gaps.insert(file.to_owned(), end);
+    }
+    bytes.ok_or_else(|| BackupError::Damaged { file: file.to_owned(), why: "missing".into() })
 }

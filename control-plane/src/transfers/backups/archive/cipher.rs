@@ -26,16 +26,41 @@ impl MasterKey {
         self.0.expand(&info, HKDF_SHA256).and_then(|derived| derived.fill(&mut bytes)).expect("the length of one hash");
         bytes
     }
+}
 
-    /// A fingerprint that identifies the key without revealing it.
-    pub fn check(&self) -> String {
-        hex::encode(&self.derive("check", "")[..8])
+/// The keys that a process has of a target.
+pub enum Keys {
+    Master(MasterKey),
+    /// On a worker.
+    OneChain {
+        fingerprint: String,
+        files: [u8; 32],
+    },
+}
+
+impl Keys {
+    /// Identifies the master key without revealing it.
+    pub fn fingerprint(&self) -> String {
+        match self {
+            Self::Master(key) => hex::encode(&key.derive("check", "")[..8]),
+            Self::OneChain { fingerprint, .. } => fingerprint.clone(),
+        }
     }
 
-    /// The keys of the chain at this path: for its files, and for the secrets in its pages.
-    pub fn of_chain(&self, path: &str) -> (Cipher, BackupKey) {
-        let key = UnboundKey::new(&AES_256_GCM, &self.derive("files", path)).expect("a key of 32 bytes");
-        (Cipher(LessSafeKey::new(key)), BackupKey(self.derive("secrets", path)))
+    /// The key for the files of the chain at this path.
+    pub fn files(&self, path: &str) -> [u8; 32] {
+        match self {
+            Self::Master(key) => key.derive("files", path),
+            Self::OneChain { files, .. } => *files,
+        }
+    }
+
+    /// The key for the secrets in that chain's pages.
+    pub fn secrets(&self, path: &str) -> Option<BackupKey> {
+        match self {
+            Self::Master(key) => Some(BackupKey(key.derive("secrets", path))),
+            Self::OneChain { .. } => None,
+        }
     }
 }
 
@@ -43,6 +68,10 @@ impl MasterKey {
 pub struct Cipher(LessSafeKey);
 
 impl Cipher {
+    pub fn new(key: &[u8; 32]) -> Self {
+        Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes")))
+    }
+
     /// Appends a record to `file`.
     pub fn seal(&self, rng: &Rng, place: &str, plain: &[u8], file: &mut Vec<u8>) {
         let mut nonce = [0; NONCE_LEN];

@@ -17,7 +17,7 @@ pub struct Repair {
 
 impl Repair {
     /// The names of the chunks that can be searched for.
-    pub fn names(&self) -> Vec<ChunkName> {
+    fn names(&self) -> Vec<ChunkName> {
         self.lost.iter().filter_map(|chunk| chunk.name.clone()).collect()
     }
 
@@ -34,25 +34,22 @@ impl Repair {
         Ok(())
     }
 
-    /// Repairs the chunks that some chain has, the newest first. A damaged file counts as one that lacks the chunk.
-    pub async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
+    /// Repairs the chunks that a chain has. A damaged file counts as one that lacks the chunk.
+    pub async fn search_chain(&mut self, archive: &Archive, chain: &Chain) -> Result<(), BackupError> {
         // Older builds cannot search inline bodies. Their error must not end the search for chunks.
         let mut bodies_searched = Ok(());
-        for (name, _) in archive.chains(self.link.account).await?.into_iter().rev() {
-            let chain = Chain::load(archive, self.link.account, name).await?;
-            for (step, place) in (1..).zip(chain.pages()) {
-                if self.lost.iter().all(|chunk| chunk.name.is_none()) {
-                    return Ok(());
-                }
-                match chain.page(archive, step, place).await {
-                    Err(BackupError::Damaged { .. }) => {}
-                    page => {
-                        let page = page?;
-                        if bodies_searched.is_ok() {
-                            bodies_searched = self.search_bodies(&chain, &page).await;
-                        }
-                        self.search_page(archive, &chain, page).await?;
+        for (step, place) in (1..).zip(chain.pages()) {
+            if self.lost.iter().all(|chunk| chunk.name.is_none()) {
+                return Ok(());
+            }
+            match chain.page(archive, step, place).await {
+                Err(BackupError::Damaged { .. }) => {}
+                page => {
+                    let page = page?;
+                    if bodies_searched.is_ok() {
+                        bodies_searched = self.search_bodies(chain, &page).await;
                     }
+                    self.search_page(archive, chain, page).await?;
                 }
             }
         }

@@ -9,11 +9,13 @@
 //! Invariant: files are immutable, and an index is written after its packs. A crash can therefore leave unreferenced packs, but never an index with
 //! missing packs.
 
+pub mod backup;
 mod bucket;
 mod chain;
 mod cipher;
 mod credentials;
 pub mod damage;
+mod handle;
 mod location;
 mod owner;
 mod prune;
@@ -25,6 +27,7 @@ mod verify;
 pub mod writer;
 
 pub use chain::{Chain, Note, Summary};
+pub use handle::{ChainHandle, Gaps, SecretsKey};
 
 use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
 use bulkhead_model::{
@@ -33,7 +36,8 @@ use bulkhead_model::{
 };
 use bulkhead_moves::call::Failure;
 use bulkhead_service::Env;
-use cipher::MasterKey;
+use cipher::{Keys, MasterKey};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use store::Store;
@@ -48,14 +52,14 @@ struct Mark {
     key: String,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum BackupError {
     /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// A file is missing, or has other bytes than were written.
     #[error("{file} is {why}")]
-    Damaged { file: String, why: &'static str },
+    Damaged { file: String, why: String },
     #[error("{0}")]
     Refused(String),
     /// This fleet does not own the target.
@@ -97,11 +101,12 @@ pub fn days(days: u32) -> Duration {
 /// A target with its key. Read-only until [`Archive::claim`] or [`Archive::take_over`] has succeeded.
 pub struct Archive {
     store: Store,
-    key: MasterKey,
+    key: Keys,
     env: Env,
     pub target: BackupTarget,
     /// The fleet on whose behalf files are written and removed.
     writer: Option<FleetId>,
+    gaps: Mutex<Gaps>,
 }
 
 impl Archive {
@@ -124,7 +129,8 @@ impl Archive {
         let archive = Self::reach(target, env).await?;
         if !archive.is_marked().await? {
             archive.check_conditional_writes().await?;
-            let mark = serde_json::to_vec(&Mark { format: FORMAT, key: archive.key.check() }).expect("plain data");
+            let mark =
+                serde_json::to_vec(&Mark { format: FORMAT, key: archive.key.fingerprint() }).expect("plain data");
             archive.store.create(MARK, mark.into(), None).await?;
         }
         Ok(archive)
@@ -133,24 +139,36 @@ impl Archive {
     /// Opens an existing target. Requires the marker file, so that an unmounted volume is not mistaken for a new target.
     pub async fn open(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let archive = Self::reach(target, env).await?;
-        if archive.is_marked().await? {
-            return Ok(archive);
+        archive.check_mark().await?;
+        Ok(archive)
+    }
+
+    async fn check_mark(&self) -> Result<(), BackupError> {
+        if self.is_marked().await? {
+            return Ok(());
         }
-        let to = &archive.target.to;
+        let to = &self.target.to;
         Err(BackupError::Unavailable(format!(
-            "{MARK} was not found in {to}; check that the target is mounted on every control plane machine"
+            "{MARK} was not found in {to}; check that the target is mounted on every control plane machine and worker"
         )))
     }
 
     async fn reach(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let key = MasterKey::parse(&store::read_text(&target.key_file, env).await?);
-        let key = key.ok_or_else(|| {
+        let key = key.map(Keys::Master).ok_or_else(|| {
             BackupError::Refused(format!(
                 "{} must contain 64 hex digits; generate a key with `openssl rand -hex 32`",
                 target.key_file
             ))
         })?;
-        Ok(Self { store: Store::open(&target, env).await?, key, env: env.clone(), target, writer: None })
+        Ok(Self {
+            store: Store::open(&target, env).await?,
+            key,
+            env: env.clone(),
+            target,
+            writer: None,
+            gaps: Mutex::default(),
+        })
     }
 
     async fn is_marked(&self) -> Result<bool, BackupError> {
@@ -160,9 +178,9 @@ impl Archive {
             Ok(mark) if mark.format > FORMAT => Err(BackupError::Refused(format!(
                 "the backups in {to} were written by a newer build; upgrade Bulkhead to read them"
             ))),
-            Ok(mark) if mark.key == self.key.check() => Ok(true),
+            Ok(mark) if mark.key == self.key.fingerprint() => Ok(true),
             Ok(_) => Err(BackupError::Refused(format!("the key in {file} does not match the backups in {to}"))),
-            Err(_) => Err(BackupError::Damaged { file: MARK.into(), why: "damaged" }),
+            Err(_) => Err(BackupError::Damaged { file: MARK.into(), why: "damaged".into() }),
         }
     }
 
@@ -171,13 +189,18 @@ impl Archive {
         self.store.check_conditional_writes().await
     }
 
+    /// Fails if this machine can only read the target.
+    pub async fn check_writable(&self) -> Result<(), BackupError> {
+        self.store.check_writable().await
+    }
+
     /// The accounts that have backups.
     pub async fn accounts(&self) -> Result<Vec<AccountId>, BackupError> {
         Ok(self.store.list("").await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// The names of an account's chains with their beginnings, the oldest first.
-    async fn chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
+    pub async fn chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
         let names = self.store.list(&format!("{account}/")).await?.into_iter();
         Ok(names.filter_map(|name| Some((name.clone(), chain::began(&name)?))).collect())
     }
@@ -211,7 +234,7 @@ impl Archive {
             return Err(chain
                 .damage
                 .clone()
-                .unwrap_or(BackupError::Damaged { file: chain.index(point.index), why: "missing" }));
+                .unwrap_or(BackupError::Damaged { file: chain.index(point.index), why: "missing".into() }));
         }
         chain.summaries.truncate(point.index as usize + 1);
         Ok(chain)

@@ -1,14 +1,20 @@
 //! Removes the chains that have expired. Invariant: a chain is removed only after a newer one has been read back from the target.
 
-use super::{Archive, BackupError, Chain, Note, days};
+use super::{Archive, BackupError, Chain, ChainHandle, Note, days};
 use bulkhead_model::AccountId;
 
 impl Archive {
-    /// Removes the chains before `current` whose backups have all expired. A chain ends when the next one starts.
+    /// Removes the chains before `current` whose backups have all expired. A chain ends when the next one starts. `verify` runs [`Chain::verify`]
+    /// on a worker.
     ///
     /// # Errors
     /// [`BackupError::Damaged`] if `current` cannot be restored. It is then marked, and nothing is removed.
-    pub async fn prune(&self, account: AccountId, current: &str) -> Result<(), BackupError> {
+    pub async fn prune<F: Future<Output = Result<(), BackupError>>>(
+        &self,
+        account: AccountId,
+        current: &str,
+        verify: impl FnOnce(ChainHandle) -> F,
+    ) -> Result<(), BackupError> {
         let oldest = self.env.clock.wall().minus(days(self.target.keep_days));
         let chains = self.chains(account).await?;
         let pairs = chains.iter().zip(chains.iter().skip(1));
@@ -19,7 +25,8 @@ impl Archive {
         if expired.is_empty() {
             return Ok(());
         }
-        match self.verify(account, current).await {
+        let handle = self.handle(&Chain::load(self, account, current.to_owned()).await?);
+        match verify(handle).await {
             Ok(()) => self.note(account, current, Note::Verified).await?,
             Err(damage @ BackupError::Damaged { .. }) => {
                 self.note(account, current, Note::Damaged).await?;
@@ -31,15 +38,5 @@ impl Archive {
             self.remove_all(&path).await?;
         }
         Ok(())
-    }
-
-    async fn verify(&self, account: AccountId, name: &str) -> Result<(), BackupError> {
-        let chain = Chain::load(self, account, name.to_owned()).await?;
-        chain.verify_files(self).await?;
-        if chain.points().is_empty() {
-            return Err(BackupError::Damaged { file: chain.path, why: "incomplete" });
-        }
-        // Object lock or missing permissions can make the removal fail every day. The chunks are read only once.
-        if chain.has(Note::Verified) { Ok(()) } else { chain.verify_chunks(self).await }
     }
 }

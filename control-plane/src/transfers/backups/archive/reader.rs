@@ -1,7 +1,7 @@
 //! Restores a backup into a cell, either as a copy of the whole account or as selected objects in a bucket.
 
 use super::{
-    Archive, BackupError, Chain,
+    Archive, BackupError, Chain, SecretsKey,
     chain::{Pack, Page},
 };
 use crate::limits::backups::{KEYS_MAX, NAMED_MAX, OBJECTS_AT_ONCE};
@@ -20,14 +20,22 @@ use futures::{
     stream,
 };
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, HashSet},
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// Records the progress of a restore. Fails if the restore must stop.
-pub type Progress<'p> = &'p (dyn Fn(RestoreOutcome) -> BoxFuture<'p, Result<(), BackupError>> + Sync);
+/// Reports the progress of a restore.
+pub type Progress<'p> = &'p (dyn Fn(&RestoreOutcome) + Sync);
+
+/// The damaged blobs of one page.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostBlobs {
+    step: usize,
+    blobs: Vec<u128>,
+}
 
 pub struct Reader<'r> {
     archive: &'r Archive,
@@ -47,11 +55,12 @@ pub fn leave_out(outcome: &mut RestoreOutcome, what: String) {
 }
 
 /// The objects that a restore is for.
-pub struct Selection<'s> {
-    pub bucket: &'s str,
-    pub prefix: &'s str,
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Selection {
+    pub bucket: String,
+    pub prefix: String,
     pub is_one_key: bool,
-    pub into: &'s str,
+    pub into: String,
     pub began: Timestamp,
 }
 
@@ -88,7 +97,7 @@ impl<'r> Reader<'r> {
                 let mut bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
                 self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
                 if must_be_whole && bytes.as_ref().is_ok_and(Bytes::is_empty) {
-                    let why = "not in the backup, because it was damaged when the backup was made";
+                    let why = "not in the backup, because it was damaged when the backup was made".into();
                     bytes = Err(BackupError::Damaged { file: "the object".into(), why });
                 }
                 bytes.map(Chunk::new).map_err(|error| Failure::Transient(failed.lock().insert(error).to_string()))
@@ -99,36 +108,44 @@ impl<'r> Reader<'r> {
         sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
     }
 
-    /// Imports the pages that the copy `began` lacks. Skips and reports objects with damaged chunks.
+    /// Imports the pages that the copy `began` lacks, without the blobs in `skip`. Stops before any other page with damaged blobs, adds their objects to
+    /// `outcome`, and returns the blobs.
     ///
     /// # Errors
     /// When an index is damaged, or the cell or the target fails.
     pub async fn import(
         &self,
-        began: Epoch,
-        status: &Status,
+        (began, secrets): (Epoch, &SecretsKey),
+        mut skip: Option<LostBlobs>,
         outcome: &mut RestoreOutcome,
         progress: Progress<'_>,
-    ) -> Result<(), BackupError> {
-        for (step, place) in (1..).zip(self.chain.pages()).skip(usize::try_from(status.step).unwrap_or(usize::MAX)) {
+    ) -> Result<Option<LostBlobs>, BackupError> {
+        let imported = usize::try_from(self.link.status().await?.step).unwrap_or(usize::MAX);
+        for (step, place) in (1..).zip(self.chain.pages()).skip(imported) {
             let page = self.chain.page(self.archive, step, place).await?;
-            let call = |lost| {
-                let (bodies, key) = (page.bodies.clone(), self.chain.secrets.clone());
-                Call::Restore { began, step: step as u64, page: page.rows.clone(), bodies, lost, key }
+            let skipped = skip.take_if(|skip| skip.step == step).map(|skip| skip.blobs);
+            let call = {
+                let (bodies, lost) = (page.bodies.clone(), skipped.clone().unwrap_or_default());
+                let (step, page) = (step as u64, page.rows.clone());
+                match secrets.clone() {
+                    SecretsKey::Sealed(key) => Call::RestoreSealed { began, step, page, bodies, lost, key },
+                    SecretsKey::Plain(key) => Call::Restore { began, step, page, bodies, lost, key },
+                }
             };
-            let status = match self.send(&page, &call(Vec::new())).await {
-                Err(BackupError::Damaged { .. }) => {
-                    let lost = self.lost(&page, outcome).await?;
-                    progress(outcome.clone()).await?;
-                    self.send(&page, &call(lost)).await?
+            let status = match self.send(&page, &call).await {
+                Err(BackupError::Damaged { .. }) if skipped.is_none() => {
+                    return Ok(Some(LostBlobs { step, blobs: self.lost(&page, outcome).await? }));
                 }
                 sent => sent?,
             };
+            if status.step < step as u64 {
+                return Err(BackupError::Unavailable("the copy was replaced during the restore".into()));
+            }
             FailPoint::BackupStep.pass();
             (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
-            progress(outcome.clone()).await?;
+            progress(outcome);
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Reads all blobs of a page, and returns those that are damaged.
@@ -160,7 +177,7 @@ impl<'r> Reader<'r> {
     /// As [`Reader::import`].
     pub async fn put_back(
         &self,
-        wanted: &Selection<'_>,
+        wanted: &Selection,
         outcome: &mut RestoreOutcome,
         progress: Progress<'_>,
     ) -> Result<(), BackupError> {
@@ -174,7 +191,7 @@ impl<'r> Reader<'r> {
                 continue;
             }
             let is_wanted =
-                |key: &str| if wanted.is_one_key { key == wanted.prefix } else { key.starts_with(wanted.prefix) };
+                |key: &str| if wanted.is_one_key { key == wanted.prefix } else { key.starts_with(&wanted.prefix) };
             let mut is_first = |key: &str| seen.insert(Sha256::digest(key).first_chunk::<16>().copied());
             let objects = listed.objects.iter().filter(|(key, _)| is_wanted(key) && is_first(key));
             let bodies: BTreeMap<_, _> = page.bodies.iter().cloned().collect();
@@ -209,7 +226,7 @@ impl<'r> Reader<'r> {
                 }
             }
             FailPoint::BackupStep.pass();
-            progress(outcome.clone()).await?;
+            progress(outcome);
         }
         match claim.flatten() {
             None => Err(BackupError::Refused(format!("the backup has no bucket {}", wanted.bucket))),
@@ -225,11 +242,11 @@ impl<'r> Reader<'r> {
         &self,
         page: &Page,
         bodies: &BTreeMap<u128, Bytes>,
-        wanted: &Selection<'_>,
+        wanted: &Selection,
         (key, object): (&str, &Described),
     ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
-        let (bucket, key, began) = (wanted.into.to_owned(), key.to_owned(), wanted.began);
+        let (bucket, key, began) = (wanted.into.clone(), key.to_owned(), wanted.began);
         let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0 };
         let link = self.link.fork();
         loop {

@@ -79,6 +79,16 @@ impl Store {
         }
     }
 
+    pub async fn check_writable(&self) -> Result<(), BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.check_conditional_writes().await,
+            Self::Directory(root, env) => {
+                let probe = root.join(format!(".write-probe-{:016x}", env.rng.u64()));
+                on_disk(env, probe, |path| fs::create_dir(path).and_then(|()| fs::remove_dir(path))).await
+            }
+        }
+    }
+
     /// As much of the range as the file has; `None` if there is no such file.
     pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
         match self {

@@ -9,14 +9,28 @@ use bulkhead_moves::call::Blob;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 impl Chain {
+    /// Fails if the chain is already known to be damaged.
+    pub(super) fn check_usable(&self) -> Result<(), BackupError> {
+        if self.has(Note::Damaged) {
+            return Err(BackupError::Damaged { file: self.path.clone(), why: "marked as damaged".into() });
+        }
+        self.damage.clone().map_or(Ok(()), Err)
+    }
+
+    /// # Errors
+    /// [`BackupError::Damaged`] if the chain cannot be restored.
+    pub async fn verify(&self, archive: &Archive) -> Result<(), BackupError> {
+        self.verify_files(archive).await?;
+        if self.points().is_empty() {
+            return Err(BackupError::Damaged { file: self.path.clone(), why: "incomplete".into() });
+        }
+        // Object lock or missing permissions can make a removal fail every day. The chunks are read only once.
+        if self.has(Note::Verified) { Ok(()) } else { self.verify_chunks(archive).await }
+    }
+
     /// Authenticates every page of every index, and checks that no pack is missing or too short. Does not read the chunks.
     pub(super) async fn verify_files(&self, archive: &Archive) -> Result<(), BackupError> {
-        if let Some(damage) = &self.damage {
-            return Err(damage.clone());
-        }
-        if self.has(Note::Damaged) {
-            return Err(BackupError::Damaged { file: self.path.clone(), why: "marked as damaged" });
-        }
+        self.check_usable()?;
         let pages = (1..)
             .zip(self.pages())
             .map(|(step, place)| self.page(archive, step, place).map(|page| page.map(drop)).boxed());
@@ -32,7 +46,7 @@ impl Chain {
     }
 
     /// Authenticates every chunk that a page refers to.
-    pub(super) async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
+    async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
         let (packs, mut read_to) = (self.packs().collect::<Vec<_>>(), None);
         for (step, place) in (1..).zip(self.pages()) {
             let mut blobs = self.page(archive, step, place).await?.head.blobs;

@@ -1,13 +1,14 @@
-//! Writes one backup of an account, either by extending its newest chain or by starting a new one.
+//! Adds one backup to a chain. Runs on a transfer worker.
+//!
+//! A worker that has lost contact with the control plane may still be writing. Two writers cannot mix their data, because packs have random names and only
+//! one writer can create an index. A writer stops once its follower is unpinned, its chain is removed, or another fleet owns the target.
 
 use super::{
-    Archive, BackupError,
-    chain::{self, Chain, Note, Pack, Page, PageHead, Point, Summary},
-    days,
+    Archive, BackupError, ChainHandle, SecretsKey,
+    chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
 };
-use crate::context::progress::BackupProgress;
 use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
-use bulkhead_model::{Epoch, api::control_plane::BackupPoint};
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::BackupPoint};
 use bulkhead_moves::{
     Link, Pace,
     backup::{self, BackupPage},
@@ -16,63 +17,61 @@ use bulkhead_moves::{
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::HashMap,
+    sync::atomic::{AtomicU64, Ordering},
+};
 use tokio::time::Instant;
 
-/// An account in its cell.
-pub struct Source {
-    pub link: Link,
+/// The directory's record of an account.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Account {
     pub name: String,
     pub epoch: Epoch,
     pub regions: Vec<String>,
-    pub pace: Pace,
-    /// The last backup is unusable, even if its chain could not be marked as damaged.
-    pub needs_full: bool,
-    pub progress: Arc<Mutex<BackupProgress>>,
-    /// Returns false once the backup has been stopped.
-    pub is_wanted: Box<dyn Fn() -> bool + Send + Sync>,
+    /// When the control plane read the record. The backup is not dated earlier, even if the worker's clock is behind.
+    pub at: Timestamp,
 }
 
-/// # Errors
-/// When the cell or the target fails. All earlier backups stay as they are, and the next one continues from the last index.
-pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, BackupError> {
-    let (account, now) = (source.link.account, archive.env.clock.wall());
-    let newest = archive.chains(account).await?.pop();
-    if let Some((name, began)) = newest.clone() {
-        let chain = Chain::load(archive, account, name).await?;
-        let is_over =
-            !chain.points().is_empty() && (source.needs_full || began.plus(days(archive.target.full_days)) <= now);
-        let is_here = chain.summaries.last().is_some_and(|(last, _)| last.cell == source.link.cell);
-        if chain.damage.is_some() || is_here && !is_over && !chain.has(Note::Purged) {
-            match extend(archive, source, chain).await {
-                // The chain is damaged, or the cell's feed no longer has what the chain needs.
-                Err(why @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
-                    tracing::warn!(%account, %why, "cannot create an incremental backup; creating a full backup instead");
-                }
-                ended => return ended,
-            }
-        }
-    }
-    let total_bytes = Some(source.link.status().await?.bytes);
-    *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
-    // Chains are ordered by their names, even if the clock has gone back.
-    let began = archive.env.clock.wall().0.max(newest.map_or(0, |(_, began)| began.0.saturating_add(1)));
-    let name = format!("{began:013}-{:08x}", archive.env.rng.u64() >> 32);
-    source.link.call::<()>(&Call::Pin { follower: backup::follower(&name) }).await?;
-    FailPoint::BackupStep.pass();
-    Writer::new(archive, source, Chain::new(archive, account, name)).run().await
+/// The reading side of a backup.
+pub struct Export<'e> {
+    pub link: &'e Link,
+    pub account: &'e Account,
+    pub secrets: &'e SecretsKey,
+    pub pace: &'e Pace,
+    /// Counts bytes.
+    pub copied: &'e AtomicU64,
 }
 
 /// Adds a backup to a chain, if the files that it depends on are intact.
-async fn extend(archive: &Archive, source: &Source, chain: Chain) -> Result<BackupPoint, BackupError> {
-    chain.verify_files(archive).await?;
-    Writer::new(archive, source, chain).run().await
+///
+/// # Errors
+/// When the cell or the target fails. Another call continues from the last index.
+pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>) -> Result<BackupPoint, BackupError> {
+    let load = || Chain::load(archive, handle.account, handle.name.clone());
+    let mut chain = load().await?;
+    loop {
+        chain.verify_files(archive).await?;
+        if chain.summaries.len() < handle.indexes {
+            return Err(archive.differs(&chain.path));
+        }
+        let mut writer = Writer::new(archive, source, chain);
+        let error = match writer.run().await {
+            Ok(point) => return Ok(point),
+            Err(error) => error,
+        };
+        chain = load().await?;
+        // If another writer has added an index, continue after it.
+        if chain.summaries.len() <= writer.chain.summaries.len() {
+            return Err(error);
+        }
+    }
 }
 
 struct Writer<'w> {
     archive: &'w Archive,
-    source: &'w Source,
+    source: &'w Export<'w>,
     chain: Chain,
     /// The offsets of the chain's large or shared blobs.
     known: HashMap<u128, u64>,
@@ -91,7 +90,7 @@ struct Writer<'w> {
 }
 
 impl<'w> Writer<'w> {
-    fn new(archive: &'w Archive, source: &'w Source, chain: Chain) -> Self {
+    fn new(archive: &'w Archive, source: &'w Export<'w>, chain: Chain) -> Self {
         let last = chain.summaries.last().and_then(|(last, _)| hex::decode(&last.position).ok());
         let position = Bytes::from(last.unwrap_or_default());
         let offset = chain.packs().next_back().map_or(0, |last| last.offset + last.len);
@@ -111,7 +110,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    fn empty(Source { link, name, epoch, regions, .. }: &Source) -> Summary {
+    fn empty(Export { link, account: Account { name, epoch, regions, .. }, .. }: &Export<'_>) -> Summary {
         let (cell, regions, position) = (link.cell.clone(), regions.clone(), String::new());
         Summary {
             cell,
@@ -127,13 +126,11 @@ impl<'w> Writer<'w> {
     }
 
     /// Runs until the backup has caught up with the account, or has fallen too far behind the change feed.
-    async fn run(mut self) -> Result<BackupPoint, BackupError> {
-        let (link, clock, mut failures) = (&self.source.link, &self.archive.env.clock, 0);
-        while (self.source.is_wanted)() {
-            let (at, since, packs) = (clock.wall(), clock.now(), self.summary.packs.len());
-            let (position, stored, key) = (self.position.clone(), self.stored.clone(), self.chain.secrets.clone());
-            let back = Call::Back { follower: backup::follower(&self.chain.name), position, stored, key };
-            let mut backed: BackupPage = link.call(&back).await?;
+    async fn run(&mut self) -> Result<BackupPoint, BackupError> {
+        let (link, clock, mut failures) = (self.source.link, &self.archive.env.clock, 0);
+        loop {
+            let (at, since, packs) = (clock.wall().max(self.source.account.at), clock.now(), self.summary.packs.len());
+            let mut backed = self.next_page().await?;
             let (proof, is_last, is_busy) = (backed.proof.take(), backed.exported.is_last, backed.exported.is_busy);
             match self.page(backed).await? {
                 Ok(()) => failures = 0,
@@ -159,12 +156,22 @@ impl<'w> Writer<'w> {
                 self.write_index(None).await?;
             }
             if is_last {
-                while !link.call::<bool>(&Call::Sum).await? && (self.source.is_wanted)() {}
+                while !link.call::<bool>(&Call::Sum).await? {}
             } else if is_busy {
                 self.source.pace.give_way(clock.now() - since).await;
             }
         }
-        Err(BackupError::Unavailable("the backup was stopped".into()))
+    }
+
+    /// Fails unless the chain's follower is pinned.
+    async fn next_page(&self) -> Result<BackupPage, Failure> {
+        let (follower, position, stored) =
+            (backup::follower(&self.chain.name), self.position.clone(), self.stored.clone());
+        let call = match self.source.secrets.clone() {
+            SecretsKey::Sealed(key) => Call::BackSealed { follower, position, stored, key },
+            SecretsKey::Plain(key) => Call::Back { follower, position, stored, key },
+        };
+        self.source.link.call(&call).await
     }
 
     /// Stores a page with its chunks. The inner error says that a chunk cannot be read: its object may be deleted by now.
@@ -199,12 +206,12 @@ impl<'w> Writer<'w> {
                 self.write_pack().await?;
             }
             bytes += chunk.bytes.len() as u64;
-            source.progress.lock().copied_bytes += u64::from(len);
+            source.copied.fetch_add(len.into(), Ordering::Relaxed);
             if source.pace.clock.now() < began + source.pace.of(bytes) {
                 tokio::time::sleep_until(began + source.pace.of(bytes)).await;
             }
         }
-        source.progress.lock().copied_bytes += bodies.iter().map(|(_, body)| body.len() as u64).sum::<u64>();
+        source.copied.fetch_add(bodies.iter().map(|(_, body)| body.len() as u64).sum(), Ordering::Relaxed);
         let offset = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
         let takes_small = self.known.len() < KNOWN_BLOBS_MAX / 2;
         for blob in new
@@ -225,11 +232,22 @@ impl<'w> Writer<'w> {
         Ok(Ok(()))
     }
 
+    /// Fails if the backup was stopped or replaced, or its files were removed. Another file would then bring a removed chain back.
+    async fn check_wanted(&self) -> Result<(), BackupError> {
+        self.next_page().await?;
+        let last_index = (0..).zip(&self.chain.summaries).last().map(|(number, _)| self.chain.index(number));
+        match self.summary.packs.last().map(|pack| self.chain.pack(&pack.name)).or(last_index) {
+            Some(last_file) => chain::read(self.archive, &last_file, 0..1).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
         self.archive.write(name, bytes.into(), self.archive.locked_until(&self.chain.name)).await
     }
 
     async fn write_pack(&mut self) -> Result<(), BackupError> {
+        self.check_wanted().await?;
         let (name, bytes) = (format!("{:032x}", self.archive.env.rng.u128()), std::mem::take(&mut self.pack));
         let len = bytes.len() as u64;
         self.write(&self.chain.pack(&name), bytes).await?;
@@ -243,6 +261,7 @@ impl<'w> Writer<'w> {
         if !self.pack.is_empty() {
             self.write_pack().await?;
         }
+        self.check_wanted().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty(self.source));
         let summary = Summary { position: hex::encode(&self.position), point, ..summary };
         let (number, mut sealed) = (u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX), Vec::new());

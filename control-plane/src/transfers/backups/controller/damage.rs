@@ -3,23 +3,29 @@
 //!
 //! Invariant: a chunk is declared unrecoverable only after every source has confirmed that it has no intact copy.
 
+use super::jobs::{access, unavailable};
 use crate::{
     context::{Context, controller::Controller},
-    directory::read,
+    directory::{read, rules::cell},
     limits::{
         CELL_CALL_DEADLINE,
         damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN, SEARCH_PAUSE_MAX},
     },
-    transfers::backups::archive::{Archive, BackupError, damage::Repair},
+    transfers::backups::{
+        archive::{Archive, BackupError, Chain, ChainHandle, Gaps},
+        task::RepairChunks,
+    },
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::BackupTarget};
 use bulkhead_moves::{
+    Link,
     call::Call,
     damage::{DamageCall, LostChunk},
+    ticket::Grant,
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::try_join_all};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -59,7 +65,7 @@ async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>
     let (now, target) = (cx.env.clock.now(), read::backups::plan(&cx.directory.local_view())?.target);
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for chunk in cx.cells.all_lost_chunks().await? {
+    for chunk in lost_chunks(cx).await? {
         if is_due || !chunk.object.is_unrecoverable {
             work.entry((chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
         }
@@ -74,6 +80,18 @@ async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>
         }
     }
     Ok(())
+}
+
+/// Asks only the cells whose summaries do not rule out lost chunks.
+async fn lost_chunks(cx: &Context) -> Result<Vec<LostChunk>, BackupError> {
+    let (cells, mut calls) = (cx.directory.local_cells()?, Vec::new());
+    for (id, record) in cells.iter() {
+        let is_in_service = cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
+        if is_in_service && cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()) {
+            calls.push(cx.cells.lost_chunks(id, &record.nodes));
+        }
+    }
+    Ok(try_join_all(calls).await?.concat())
 }
 
 /// The cells that may have data of an account.
@@ -93,15 +111,15 @@ async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<Los
         let view = cx.directory.view().await?;
         (holders(&view, account)?, read::backups::plan(&view)?.target)
     };
-    let mut repair = Repair { link: link.clone(), lost: chunks, repaired: Vec::new() };
+    let mut repair = Repair { cx, link: &link, lost: chunks, repaired: Vec::new() };
     // One source that does not answer must not keep the others from being asked.
     let mut searched = Ok(());
     for other in cells.iter().filter(|other| *other != cell) {
         if let Some(source) = cx.cells.link(other, account).await? {
-            searched = searched.and(repair.search_cell(&source).await);
+            searched = searched.and(repair.search(Some(&source), None).await.map(drop));
         }
     }
-    if let Some(target) = target.filter(|_| !repair.names().is_empty()) {
+    if let Some(target) = target.filter(|_| repair.can_search()) {
         let in_backups = async { repair.search_backups(&Archive::open(target, &cx.env).await?).await };
         searched = searched.and(in_backups.await);
     }
@@ -110,4 +128,46 @@ async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<Los
     // A node that misses this still reports the chunk, or finds it lost later.
     link.call_all::<()>(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
     if lost.is_empty() { Ok(()) } else { searched }
+}
+
+/// The repair of the lost chunks of one account in one cell.
+struct Repair<'r> {
+    cx: &'r Context,
+    link: &'r Link,
+    /// The chunks that have not been found yet.
+    lost: Vec<LostChunk>,
+    repaired: Vec<(u128, u32)>,
+}
+
+impl Repair<'_> {
+    fn can_search(&self) -> bool {
+        self.lost.iter().any(|chunk| chunk.name.is_some())
+    }
+
+    /// Has a worker search another cell or a chain.
+    async fn search(&mut self, cell: Option<&Link>, chain: Option<ChainHandle>) -> Result<Gaps, BackupError> {
+        if !self.can_search() {
+            return Ok(Gaps::new());
+        }
+        let source = cell.map(|source| access(source, Grant::ReadDamaged));
+        let accesses = source.into_iter().chain([access(self.link, Grant::RepairDamaged)]).collect();
+        let job = self.cx.dispatcher.job(self.link.account, accesses, RepairChunks { lost: self.lost.clone(), chain });
+        let report = job.finish().await.map_err(unavailable)?;
+        self.repaired.extend(self.lost.extract_if(.., |chunk| report.state.contains(&chunk.id)).map(|chunk| chunk.id));
+        report.result.map(|()| report.gaps)
+    }
+
+    /// Searches the newest chain first.
+    async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
+        let (account, mut searched) = (self.link.account, Ok(()));
+        for (name, _) in archive.chains(account).await?.into_iter().rev() {
+            let chain = archive.handle(&Chain::load(archive, account, name).await?);
+            let in_chain = async { archive.confirm(&self.search(None, Some(chain)).await?).await };
+            searched = searched.and(in_chain.await);
+            if !self.can_search() {
+                return Ok(());
+            }
+        }
+        searched
+    }
 }

@@ -3,6 +3,7 @@
 //! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts serving it and the directory
 //! records it. The restore can be cancelled until the cell serves the account.
 
+use super::jobs::{self, access, unavailable};
 use crate::{
     context::Context,
     directory::{
@@ -15,6 +16,7 @@ use crate::{
         record::backups::RestoreRecord,
         rules::{account::unique_email, cell},
     },
+    dispatch::{Job, Update, task::Task},
     limits::{
         RECONCILE_INTERVAL,
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
@@ -23,10 +25,11 @@ use crate::{
         backups::{
             archive::{
                 Archive, BackupError, Chain, Summary,
-                reader::{Progress, Reader, Selection, leave_out},
+                reader::{LostBlobs, Selection, leave_out},
             },
             command::BackupCommand,
             plan::{propose, target},
+            task::{Report, RestoreAccount, RestoreObjects, Restoring},
         },
         moves::plan::pace,
         standbys::{self, command::StandbyCommand},
@@ -38,12 +41,12 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{
     Link, Order, Presence,
-    call::{Call, Holdings, Proof, Status, Terms},
+    call::{Call, Failure, Holdings, Proof, Status, Terms},
     kept, standby,
+    ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
 use futures::FutureExt as _;
-use parking_lot::Mutex;
 
 /// The follower that makes the cell maintain digests during a restore.
 const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
@@ -54,20 +57,7 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     let (began, mut outcome) =
         (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
     let note = |outcome, ends| propose(cx, BackupCommand::NoteRestore { account, began, outcome, ends });
-    let noted = Mutex::new((cx.env.clock.now(), outcome.left_out));
-    let progress = |outcome: RestoreOutcome| {
-        let (now, mut noted) = (cx.env.clock.now(), noted.lock());
-        let is_due = now >= noted.0 + PROGRESS_EVERY || outcome.left_out != noted.1;
-        *noted = if is_due { (now, outcome.left_out) } else { *noted };
-        async move {
-            if is_due {
-                note(outcome, false).await?;
-            }
-            check_wanted(cx, account)
-        }
-        .boxed()
-    };
-    match attempt(cx, &record, &mut outcome, &progress).await {
+    match attempt(cx, &record, &mut outcome).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "restore finished");
             if cx.directory.replica().version() >= V12 {
@@ -115,7 +105,6 @@ async fn attempt(
     cx: &Context,
     RestoreRecord { restore, copy }: &RestoreRecord,
     outcome: &mut RestoreOutcome,
-    progress: Progress<'_>,
 ) -> Result<(), BackupError> {
     let (account, has_failed) = (restore.account_id, outcome.failed.is_some());
     let cell = match copy {
@@ -132,7 +121,7 @@ async fn attempt(
         return if has_failed { Ok(()) } else { Err(gone) };
     };
     let Some((_, began)) = *copy else {
-        let read = read_backup(cx, (restore, None), &link, outcome, progress);
+        let read = read_backup(cx, (restore, None), &link, outcome);
         return unless_cancelled(cx, account, read.boxed()).await.map(drop);
     };
     let is_drill = matches!(restore.what, Restored::Drill { .. });
@@ -148,10 +137,10 @@ async fn attempt(
         return Ok(());
     }
     let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
-    let status = link.order(Order::Prepare { began, keeps: None }, terms).await?;
+    link.order(Order::Prepare { began, keeps: None }, terms).await?;
     // The follower would expire during a long outage, and the copy could then be neither compared nor deleted.
     link.call::<()>(&Call::Pin { follower: FOLLOWER.into() }).await?;
-    let read = read_backup(cx, (restore, Some((began, &status))), &link, outcome, progress);
+    let read = read_backup(cx, (restore, Some(began)), &link, outcome);
     let (chain, taken) = unless_cancelled(cx, account, read.boxed()).await?;
     if is_drill {
         return Ok(standby::forget(&link).await?);
@@ -171,24 +160,24 @@ async fn open(cx: &Context) -> Result<Archive, BackupError> {
 /// Damage and a failed drill end the chain, so that no further backup depends on it.
 async fn read_backup(
     cx: &Context,
-    (restore, copy): (&BackupRestore, Option<(Epoch, &Status)>),
+    (restore, copy): (&BackupRestore, Option<Epoch>),
     link: &Link,
     outcome: &mut RestoreOutcome,
-    progress: Progress<'_>,
 ) -> Result<(Chain, Vec<String>), BackupError> {
     let (account, is_drill) = (restore.account_id, matches!(restore.what, Restored::Drill { .. }));
     let mut archive = open(cx).await?;
     let chain = archive.chain(account, &restore.point).await?;
-    let reader = Reader::new(&archive, &chain, link, pace(cx));
+    let mut transfer = Transfer { cx, restore, archive: &archive, has_found_damage: false };
     let read = async {
-        if let Restored::Objects { bucket, prefix, is_one_key, into } = &restore.what {
-            // Each try counts all objects again, also those that an earlier try has stored.
-            *outcome = RestoreOutcome::default();
-            let wanted = Selection { bucket, prefix, is_one_key: *is_one_key, into, began: restore.began };
-            return reader.put_back(&wanted, outcome, progress).await.map(|()| Vec::new());
+        if let Restored::Objects { bucket, prefix, is_one_key, into } = restore.what.clone() {
+            let access = access(link, Grant::RestoreObjects { bucket: into.clone() });
+            let wanted = Selection { bucket, prefix, is_one_key, into, began: restore.began };
+            let job =
+                cx.dispatcher.job(account, vec![access], RestoreObjects { chain: archive.handle(&chain), wanted });
+            return transfer.follow(job, outcome).await.map(|_| Vec::new());
         }
-        let (began, status) = copy.ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
-        reader.import(began, status, outcome, progress).await?;
+        let began = copy.ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
+        transfer.import((link, &chain), began, outcome).await?;
         let taken = compare(cx, (link, &chain), restore, outcome).await?;
         if is_drill {
             inspect(cx, link).await?;
@@ -198,9 +187,11 @@ async fn read_backup(
     let read = read.await;
     let is_suspect = match &read {
         Err(BackupError::Damaged { .. }) => true,
+        // The builds of the worker and the cell do not match.
+        Err(BackupError::Refused(why)) if Failure::Permanent(why.clone()).is_unreadable() => transfer.has_found_damage,
         Err(BackupError::Refused(_)) if is_drill && check_wanted(cx, account).is_ok() => true,
         Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
-            reader.has_found_damage()
+            transfer.has_found_damage
         }
     };
     if is_suspect && let Err(error) = target::end_chain(cx, &mut archive, account, &chain.name).await {
@@ -211,6 +202,65 @@ async fn read_backup(
         tracing::warn!(%account, chain = chain.name, %error, "could not mark a backup chain as damaged");
     }
     Ok((chain, read?))
+}
+
+/// The jobs of one attempt at a restore.
+struct Transfer<'t> {
+    cx: &'t Context,
+    restore: &'t BackupRestore,
+    archive: &'t Archive,
+    has_found_damage: bool,
+}
+
+impl Transfer<'_> {
+    /// Fills the copy. A page is imported only once, so its damaged objects are recorded before a worker may skip them.
+    async fn import(
+        &mut self,
+        (link, chain): (&Link, &Chain),
+        began: Epoch,
+        outcome: &mut RestoreOutcome,
+    ) -> Result<(), BackupError> {
+        let mut skip = None;
+        loop {
+            let task = |chain, secrets| RestoreAccount { chain, secrets, began, outcome: outcome.clone(), skip };
+            let (chain, access) = (self.archive.handle(chain), access(link, Grant::Restore { began }));
+            let job = jobs::with_secrets(self.cx, (self.archive, chain), access, task).await?;
+            skip = self.follow(job, outcome).await?;
+            if skip.is_none() {
+                return Ok(());
+            }
+            self.note(outcome.clone()).await?;
+        }
+    }
+
+    /// Records a job's progress until it ends. Returns the damaged blobs at which it has stopped, if any.
+    async fn follow<T: Task<Report = Report<Restoring>>>(
+        &mut self,
+        mut job: Job<T>,
+        outcome: &mut RestoreOutcome,
+    ) -> Result<Option<LostBlobs>, BackupError> {
+        let mut noted = self.cx.env.clock.now();
+        loop {
+            match job.next().await.map_err(unavailable)? {
+                Update::Progress(report) => *outcome = report.state.outcome,
+                Update::Done(Report { state, result, gaps }) => {
+                    self.archive.confirm(&gaps).await?;
+                    *outcome = state.outcome;
+                    self.has_found_damage |= state.has_found_damage;
+                    return result.map(|()| state.lost);
+                }
+            }
+            if self.cx.env.clock.now() >= noted + PROGRESS_EVERY {
+                self.note(outcome.clone()).await?;
+                noted = self.cx.env.clock.now();
+            }
+        }
+    }
+
+    async fn note(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
+        let (account, began) = (self.restore.account_id, self.restore.began);
+        Ok(propose(self.cx, BackupCommand::NoteRestore { account, began, outcome, ends: false }).await?)
+    }
 }
 
 /// Finishes a restore whose cell serves the account already. That cannot be undone, so a cancellation only ends the wait for the target.

@@ -3,15 +3,19 @@
 use super::propose;
 use crate::{
     context::Context,
-    directory::{format::V12, read},
+    directory::{
+        changes::{Change, Tracker},
+        format::V12,
+        keys, read,
+    },
+    limits::backups::PURGES_WITHOUT_LISTING_MAX,
     transfers::backups::{
         archive::{Archive, BackupError, Note},
         command::BackupCommand,
     },
 };
-use bulkhead_model::{AccountId, Epoch, FleetId};
+use bulkhead_model::{AccountId, FleetId};
 use bulkhead_replica::Reader;
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
 /// # Errors
@@ -72,25 +76,47 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
     Ok(())
 }
 
-/// The tombstones that this leader has already recorded in the target.
-#[derive(Default)]
-pub struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
+/// The tombstones that this leader has yet to record in the target.
+pub struct Purges {
+    tombstones: Tracker,
+    pending: BTreeSet<AccountId>,
+    target: String,
+}
+
+impl Default for Purges {
+    fn default() -> Self {
+        Self { tombstones: Tracker::new(keys::META, keys::TOMBSTONES), pending: BTreeSet::new(), target: String::new() }
+    }
+}
 
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
-    pub async fn record(&self, cx: &Context) -> Result<(), BackupError> {
+    pub async fn record(&mut self, cx: &Context) -> Result<(), BackupError> {
         let Some(target) = read::backups::plan(&cx.directory.local_view())?.target else { return Ok(()) };
+        if std::mem::replace(&mut self.target, target.to.clone()) != target.to {
+            self.tombstones.reset();
+        }
+        self.tombstones.update(&cx.directory, |change| {
+            // The other tombstones are those of buckets and keys.
+            if let Change::Row { key, value: Some(_) } = change
+                && !key.contains(&b'/')
+            {
+                self.pending.insert(read::text_id("a tombstone", key)?);
+            }
+            Ok(())
+        })?;
         let mut archive = Archive::open(target, &cx.env).await?;
         match claim(cx, &mut archive).await {
             Err(BackupError::ReadOnly(_)) => return Ok(()),
             claimed => claimed?,
         }
-        for account in archive.accounts().await? {
-            let Some(tombstone) = read::tombstones::purged(&cx.directory.local_view(), account)? else { continue };
-            let purge = (account, tombstone.epoch);
-            if !self.0.lock().contains(&purge) {
+        if self.pending.len() > PURGES_WITHOUT_LISTING_MAX {
+            self.pending = &self.pending & &archive.accounts().await?.into_iter().collect();
+        }
+        for account in self.pending.clone() {
+            if read::tombstones::purged(&cx.directory.local_view(), account)?.is_some() {
                 archive.note_purge(account).await?;
-                self.0.lock().insert(purge);
+                self.pending.remove(&account);
             }
         }
         Ok(())

@@ -19,6 +19,8 @@ use std::{collections::BTreeMap, sync::Arc};
 const SERVING: Presence = Presence::Serving { epoch: Epoch(1) };
 pub const OBJECT_BYTES: u32 = 1_000;
 
+type Hook = Box<dyn FnOnce(&mut Cell) + Send>;
+
 #[derive(Default)]
 pub struct Cell {
     /// The keys in the order of their writes. An object's blob has its position here as its id.
@@ -27,6 +29,14 @@ pub struct Cell {
     pub restored: BTreeMap<u64, Bytes>,
     /// The inline bodies of every page.
     pub bodies: Vec<(u128, Bytes)>,
+    /// The pinned follower.
+    pub follower: String,
+    /// Pages that a restore has imported.
+    pub step: u64,
+    /// The answer to the next call.
+    pub fails_once: Option<Failure>,
+    /// Runs when the next page has been exported.
+    pub after_page: Option<Hook>,
 }
 
 pub fn content(blob: u64) -> Bytes {
@@ -47,8 +57,23 @@ pub fn routes(cell: Arc<Mutex<Cell>>) -> Router {
 
 async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
     let (mut cell, call): (_, Call) = (cell.lock(), call::decode(&body).expect("a call"));
-    if let Call::Back { position, .. } = call {
-        ok(cell.page(position.first().copied().unwrap_or(0)))
+    if let Some(failure) = cell.fails_once.take() {
+        call::encode(&Err::<(), _>(failure))
+    } else if let Call::Back { position, follower, .. } = call {
+        let page = (follower == cell.follower).then(|| cell.page(position.first().copied().unwrap_or(0)));
+        if let Some(hook) = cell.after_page.take() {
+            hook(&mut cell);
+        }
+        call::encode(&page.ok_or(Failure::Permanent("too far behind".into())))
+    } else if let Call::Pin { follower } = call {
+        cell.follower = follower;
+        ok(())
+    } else if let Call::Restore { step, lost, .. } = call {
+        if lost.is_empty() {
+            return ok(Receipt::Needs { import: 0, blobs: vec![blob(0)] });
+        }
+        cell.step = step;
+        ok(Receipt::Imported(cell.status()))
     } else if let Call::ReadChunk { blob, .. } = call {
         ok(Chunk::new(content(u64::try_from(blob).expect("few objects"))))
     } else if let Call::RestoreObject(wanted) = call {
@@ -60,7 +85,7 @@ async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
         call::encode(&Err::<(), _>(Failure::Permanent("unknown call".into())))
     } else if let Call::Damage(DamageCall::FindInPage { names, .. }) = call {
         ok(names.iter().map(|name| name.blob.parse().ok()).collect::<Vec<Option<u128>>>())
-    } else if let Call::Pin { .. } | Call::Damage(DamageCall::Write { .. }) = call {
+    } else if let Call::Damage(DamageCall::Write { .. }) = call {
         ok(())
     } else {
         assert!(matches!(call, Call::Status | Call::Commit { .. }), "{call:?}");
@@ -119,7 +144,7 @@ impl Cell {
     fn status(&self) -> Status {
         Status {
             presence: SERVING,
-            step: 0,
+            step: self.step,
             position: Bytes::new(),
             read_to: None,
             feed_end: 0,

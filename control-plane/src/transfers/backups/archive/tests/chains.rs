@@ -1,17 +1,12 @@
 //! Writing, restoring and pruning chains, with damaged files.
 
 use super::{Setup, account, cell::content, chain_names};
-use crate::transfers::backups::archive::{
-    Archive, BackupError, Note, Summary,
-    chain::Point,
-    days,
-    reader::{Reader, Selection},
-};
+use crate::transfers::backups::archive::{Archive, BackupError, Note, Summary, chain::Point, days, reader::Selection};
+use crate::transfers::backups::task::RestoreObjects;
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{BackupPoint, RestoreOutcome},
 };
-use futures::FutureExt as _;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -43,24 +38,24 @@ impl Damage {
 }
 
 impl Setup {
-    fn index(&self, point: &BackupPoint) -> PathBuf {
+    pub(super) fn index(&self, point: &BackupPoint) -> PathBuf {
         self.path(&format!("{}/{}/{:08}.index", account(), point.chain, point.index))
     }
 
     /// The pack of a chain that has only one.
-    fn pack(&self, point: &BackupPoint) -> PathBuf {
+    pub(super) fn pack(&self, point: &BackupPoint) -> PathBuf {
         let mut packs = fs::read_dir(self.path(&format!("{}/{}/packs", account(), point.chain))).expect("listed");
         packs.next().expect("a pack").expect("listed").path()
     }
 
     /// Restores the bucket. Also returns whether the backup was found damaged.
-    async fn restore(&self, archive: &Archive, point: &BackupPoint) -> (RestoreOutcome, bool) {
+    pub(super) async fn restore(&self, archive: &Archive, point: &BackupPoint) -> (RestoreOutcome, bool) {
         let chain = archive.chain(account(), point).await.expect("a chain");
-        let reader = Reader::new(archive, &chain, &self.source.link, self.source.pace.clone());
-        let wanted = Selection { bucket: "bucket", prefix: "", is_one_key: false, into: "bucket", began: Timestamp(2) };
-        let mut outcome = RestoreOutcome::default();
-        reader.put_back(&wanted, &mut outcome, &|_| async { Ok(()) }.boxed()).await.expect("restored");
-        (outcome, reader.has_found_damage())
+        let (bucket, into) = ("bucket".into(), "bucket".into());
+        let wanted = Selection { bucket, prefix: String::new(), is_one_key: false, into, began: Timestamp(2) };
+        let report = self.run(RestoreObjects { chain: archive.handle(&chain), wanted }).await.expect("accepted");
+        report.result.expect("restored");
+        (report.state.outcome, report.state.has_found_damage)
     }
 }
 
@@ -158,15 +153,15 @@ async fn an_expired_chain_is_removed_only_when_a_newer_one_has_been_read_back() 
     let archive = setup.open().await;
     let good = setup.back_up(&archive, "a").await.expect("backed up");
     let bad = setup.back_up(&archive, "b").await.expect("backed up");
-    archive.prune(account(), &bad.chain).await.expect("nothing has expired");
+    setup.prune(&archive, &bad.chain).await.expect("nothing has expired");
     Damage::FlipLastRecord.apply(&setup.pack(&bad));
     setup.pass(days(2));
-    assert!(matches!(archive.prune(account(), &bad.chain).await, Err(BackupError::Damaged { .. })));
+    assert!(matches!(setup.prune(&archive, &bad.chain).await, Err(BackupError::Damaged { .. })));
     assert_eq!(chain_names(&archive).await, [good.chain, bad.chain.clone()]);
     assert!(setup.path(&format!("{}/{}/damaged", account(), bad.chain)).exists());
 
     let newest = setup.back_up(&archive, "c").await.expect("backed up");
-    archive.prune(account(), &newest.chain).await.expect("pruned");
+    setup.prune(&archive, &newest.chain).await.expect("pruned");
     assert_eq!(chain_names(&archive).await, [bad.chain, newest.chain]);
 }
 

@@ -1,7 +1,7 @@
 //! Searching backups for lost chunks.
 
 use super::{Setup, account, cell::OBJECT_BYTES};
-use crate::transfers::backups::archive::damage::Repair;
+use crate::transfers::backups::task::RepairChunks;
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_moves::damage::{ChunkName, LostChunk};
 
@@ -20,10 +20,11 @@ async fn a_failed_search_of_inline_bodies_is_reported_only_if_a_chunk_remains_lo
     setup.cell.lock().bodies.push((9, "inline".into()));
     setup.back_up(&archive, "0").await.expect("backed up");
     setup.cell.lock().bodies.clear();
-    setup.back_up(&archive, "1").await.expect("backed up");
+    let point = setup.back_up(&archive, "1").await.expect("backed up");
+    let chain = archive.handle(&archive.chain(account(), &point).await.expect("a chain"));
     for (lost, expected) in [(vec![lost(1)], None), (vec![lost(1), lost(9)], Some("cell c1: unknown call"))] {
-        let mut repair = Repair { link: setup.source.link.clone(), lost, repaired: Vec::new() };
-        let error = repair.search_backups(&archive).await.err().map(|error| error.to_string());
-        assert_eq!((repair.repaired, error.as_deref()), (vec![(1, 0)], expected));
+        let report = setup.run(RepairChunks { lost, chain: Some(chain.clone()) }).await.expect("accepted");
+        let error = report.result.err().map(|error| error.to_string());
+        assert_eq!((report.state, error.as_deref()), (vec![(1, 0)], expected));
     }
 }

@@ -6,21 +6,28 @@ mod chains;
 mod damage;
 mod owner;
 mod s3;
+mod workers;
 
 use super::{
-    Archive, BackupError,
-    writer::{self, Source},
+    Archive, BackupError, ChainHandle, SecretsKey,
+    backup::{self, Source},
+    writer::Account,
+};
+use crate::{
+    dispatch::task::{Run, Task, TaskError},
+    transfers::backups::task::{BackUp, VerifyChain},
 };
 use bulkhead_model::{
     AccountId, Epoch, FleetId, Timestamp,
     api::control_plane::{BackupPoint, BackupTarget},
 };
-use bulkhead_moves::{Link, Pace};
+use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{
     Env,
     client::Client,
     http::{self as server, Options},
 };
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use tempfile::TempDir;
@@ -43,6 +50,8 @@ struct Setup {
     cell: Arc<Mutex<cell::Cell>>,
     source: Source,
     target: BackupTarget,
+    /// The progress that tasks have reported, as JSON.
+    reports: Arc<Mutex<Vec<String>>>,
 }
 
 impl Setup {
@@ -67,15 +76,35 @@ impl Setup {
         let node = serve(&env, cell::routes(Arc::clone(&cell))).await;
         let source = Source {
             link: Link::new("c1".parse().expect("a label"), account(), Client::new(None, None), &[node]),
-            name: "team".into(),
-            epoch: Epoch(1),
-            regions: Vec::new(),
-            pace: Pace { clock: env.clock.clone(), bytes_per_second: u64::MAX },
             needs_full: false,
+            due: Timestamp(u64::MAX),
+            last_chain: None,
             progress: Arc::default(),
-            is_wanted: Box::new(|| true),
         };
-        Self { env, dir, cell, source, target }
+        Self { env, dir, cell, source, target, reports: Arc::default() }
+    }
+
+    /// Runs a task as a worker does.
+    async fn run<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
+        let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
+        let (pace, reports) =
+            (Pace::new(self.env.clock.clone(), u64::MAX, &Window::default()), Arc::clone(&self.reports));
+        let report =
+            Arc::new(move |report: T::Report| reports.lock().push(serde_json::to_string(&report).expect("plain data")));
+        task.run(Run { links: vec![self.source.link.clone()], pace, env: self.env.clone(), report }).await
+    }
+
+    async fn write(&self, archive: &Archive, chain: ChainHandle) -> Result<BackupPoint, BackupError> {
+        let account = Account { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), at: self.env.clock.wall() };
+        let secrets = SecretsKey::Plain(archive.secrets(&chain)?);
+        let report = self.run(BackUp { chain, secrets, account }).await.expect("accepted");
+        self.source.progress.lock().copied_bytes = report.state.bytes;
+        report.result.map(|()| report.state.point.expect("a backup"))
+    }
+
+    async fn prune(&self, archive: &Archive, current: &str) -> Result<(), BackupError> {
+        let verify = |chain| self.run(VerifyChain { chain }).map(|report| report.expect("accepted").result);
+        archive.prune(account(), current, verify).await
     }
 
     /// The target as `fleet` has it after setting it now.
@@ -95,7 +124,7 @@ impl Setup {
     async fn back_up(&self, archive: &Archive, key: &str) -> Result<BackupPoint, BackupError> {
         self.cell.lock().keys.push(key.into());
         self.pass(Duration::from_secs(1));
-        writer::back_up(archive, &self.source).await
+        backup::back_up(archive, &self.source, &|chain| self.write(archive, chain).boxed()).await
     }
 
     fn pass(&self, time: Duration) {

@@ -15,7 +15,7 @@ fn is_read_only<T>(result: Result<T, BackupError>) -> bool {
 async fn assert_only_reads(setup: &Setup, archive: &Archive) {
     let chains = chain_names(archive).await;
     assert!(is_read_only(setup.back_up(archive, "refused").await));
-    assert!(is_read_only(archive.prune(account(), &chains[1]).await));
+    assert!(is_read_only(setup.prune(archive, &chains[1]).await));
     assert!(is_read_only(archive.note(account(), &chains[1], Note::Damaged).await));
     assert!(is_read_only(archive.forget(account()).await));
     assert_eq!(chain_names(archive).await, chains);
