@@ -338,17 +338,18 @@ pub const BREACHES_MAX: usize = 100;
 /// Characters of the symptom and of the cause of a breach.
 pub const BREACH_TEXT_MAX: usize = 200;
 
-/// Moves that are under way in a fleet. Their bytes pass through the leader.
+/// Moves that are under way in a fleet.
 pub const MOVES_MAX: usize = 64;
 /// Bounds of the configuration of moves.
 pub const KEEP_DAYS_MAX: u64 = 365;
 pub const MOVE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// Pause before a step of a move is tried again, and between two checks whether a move was cancelled.
+/// Pause before a step of a move is tried again.
 pub const MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
-pub const MOVE_CHANGE_LOOK: Duration = Duration::from_millis(100);
+/// The longest sleep before a kept copy's expiry is checked again, in case the clock has jumped.
+pub const COPY_EXPIRY_LOOK: Duration = Duration::from_secs(60);
 /// A move or a kept copy that has failed for this long is shown as being in trouble. Longer than an election.
 pub const TROUBLE_AFTER: Duration = Duration::from_secs(5);
-/// How often a kept copy asks for changes once it has caught up, and the pause after a failure or while it waits.
+/// How often a kept copy asks for changes once it has caught up, and the pause after a failure.
 pub const COPY_FOLLOW_EVERY: Duration = Duration::from_secs(1);
 pub const COPY_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Accounts that a drain reads at a time, the pauses between two such reads and between two rounds, and how long an account that could not move waits.

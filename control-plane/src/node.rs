@@ -324,8 +324,8 @@ fn start_jobs(
     cx.control(RollOutSettings(cx.clone()));
     cx.control(Roller::new(cx.clone()));
     cx.control(TrackWorkers::new(cx.clone()));
-    cx.control_pool(Movers { inspections: Arc::clone(&inspections) });
-    cx.control_pool(Standbys { inspections });
+    cx.control_pool(Movers::new(Arc::clone(&inspections)));
+    cx.control_pool(Standbys::new(inspections));
     cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
     cx.control_pool(Replicators::default());

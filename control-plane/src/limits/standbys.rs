@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// Standbys of a fleet, and of one account. The control plane's leader asks for the changes of each.
-pub const STANDBYS_MAX: usize = 4_096;
+/// The fleet's limit in the command `AddStandby`, which is used until the directory has format 12. Frozen.
+pub const STANDBYS_MAX_V11: usize = 4_096;
+/// Standbys of a fleet, and of one account. The leader keeps a job for each, and lists all of them in one response.
+pub const STANDBYS_MAX: usize = 65_536;
 pub const STANDBYS_PER_ACCOUNT_MAX: usize = 2;
 /// Pause after a standby has caught up. It doubles while the account does not change.
 pub const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -11,6 +13,11 @@ pub const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Interval between two comparisons of digests, each with a canary of this size.
 pub const COMPARE_EVERY: Duration = Duration::from_secs(60);
 pub const CANARY_BYTES: usize = 1 << 10;
+/// Comparisons that one directory command records, and the pause during which more are collected.
+pub const COMPARISONS_AT_ONCE: usize = 512;
+pub const COMPARISONS_PAUSE: Duration = Duration::from_secs(1);
+/// A standby's job is restarted if its comparison seems older than this on arrival.
+pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// `health` names a standby that was not in sync for so long.
 pub const IN_SYNC_OLD: Duration = Duration::from_secs(5 * 60);
 /// Pages of unsent changes that the directory keeps of one failover. Further changes are only counted.

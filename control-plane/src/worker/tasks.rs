@@ -2,8 +2,17 @@
 
 use crate::dispatch::execute::Kind;
 use crate::transfers::{backups, replication};
+use crate::transfers::{
+    moves::task::UpdateKeptCopy,
+    standbys::task::{CopyUnsent, UpdateStandby},
+};
+use bulkhead_moves::copier::CopyAccount;
 
 pub const KINDS: &[Kind] = &[
+    Kind::of::<CopyAccount>(),
+    Kind::of::<UpdateKeptCopy>(),
+    Kind::of::<UpdateStandby>(),
+    Kind::of::<CopyUnsent>(),
     Kind::of::<backups::task::BackUp>(),
     Kind::of::<backups::task::VerifyChain>(),
     Kind::of::<backups::task::RestoreAccount>(),

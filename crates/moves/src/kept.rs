@@ -4,18 +4,20 @@
 use crate::{
     Link, Pace,
     call::{Call, Failure},
+    series::{self, Interruption, Series},
     transfer,
 };
-use bulkhead_model::Epoch;
 use bytes::Bytes;
 
-/// Transfers one page from the account's `home` to the copy `began`. Returns whether that has caught up.
+/// Transfers some pages from the account's `home` to the copy. Returns whether the copy has caught up.
 ///
 /// # Errors
-/// [`Failure::Permanent`] when the copy cannot follow any more.
-pub async fn follow(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<bool, Failure> {
-    let since = pace.clock.now();
-    let moved = transfer::page((home, copy), began, copy.status().await?, Some(pace)).await?;
+/// Stops with [`Failure::Permanent`] when the copy cannot follow any more.
+pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Result<bool, Interruption> {
+    let (since, status) = (pace.clock.now(), series.status(copy, None).await?);
+    let step = status.step;
+    let moved = transfer::page((home, copy), series.began, status, Some(pace)).await;
+    let moved = series::confirm(moved, copy, step).await?;
     if moved.is_busy && !moved.has_caught_up {
         pace.give_way(pace.clock.now() - since).await;
     }

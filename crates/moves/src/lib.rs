@@ -1,6 +1,7 @@
 //! The protocol for moving a live account between cells. Standbys, backups and bucket replication use it too.
 //!
-//! Cells never connect to each other, so a [`Mover`] relays all data. The mover has no durable state: the directory stores the [`Move`], each cell
+//! Cells never connect to each other, so a worker relays all data ([`copier`]) while a [`Mover`] makes the decisions. Neither has
+//! durable state: the directory stores the [`Move`], each cell
 //! stores the account's [`Presence`], and the target stores the copy's progress. A mover can therefore crash at any point, and two can safely run at
 //! once.
 //!
@@ -9,6 +10,7 @@
 pub mod backup;
 pub mod batch;
 pub mod call;
+pub mod copier;
 pub mod damage;
 pub mod discard;
 pub mod kept;
@@ -27,7 +29,7 @@ pub mod transfer;
 pub mod undo;
 
 pub use link::Link;
-pub use mover::{Directory, Mover};
+pub use mover::{Directory, Mover, Reports, Workers};
 pub use pace::{Pace, Window};
 pub use state::{Event, Move, Step};
 pub use transfer::complete;

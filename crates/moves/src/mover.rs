@@ -1,17 +1,22 @@
-//! Performs the current step of a move and records the result in the directory.
+//! Performs the current step of a move and records the result in the directory. A worker copies the data: see [`crate::copier`].
 
 use crate::{
     Event, Link, Move, Order, Pace, Presence, Step,
-    call::{Call, Failure, Proof, Status, Terms},
+    call::{Call, Failure, Proof, Terms},
+    copier::{CopyAccount, Progress, Stage},
     discard::{self, Verification},
-    limits::{ENDPOINT_UPLOADS_AWAITED, FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
-    transfer,
+    limits::{ENDPOINT_UPLOADS_AWAITED, FENCE_PATIENCE, FENCES_MAX, UPLOADS_AWAITED},
+    series::Series,
     undo::UndoCopier,
 };
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
-use futures::future::{BoxFuture, try_join};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, try_join, try_join3},
+    stream::BoxStream,
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,49 +27,54 @@ pub trait Directory: Send + Sync {
     fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>>;
 }
 
+/// The progress of a job, and finally its result. Dropping the stream stops the job, but not necessarily at once.
+pub type Reports = BoxStream<'static, Result<Progress, Failure>>;
+
+/// Carries the data of one account's move.
+pub trait Workers: Send + Sync {
+    /// # Errors
+    /// When `now` is no longer the state of the move.
+    fn start(&self, now: &Move, job: CopyAccount) -> Result<Reports, Failure>;
+
+    /// Links to the source and the target that seal secrets to each other.
+    fn paired<'a>(&'a self, now: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>>;
+}
+
 /// Works on one move.
 pub struct Mover {
     /// `None` for a cell that is written off.
     source: Option<Link>,
     target: Option<Link>,
     pace: Pace,
-    /// The copy as it was last seen. `None` until this mover has prepared both cells, and after a failure.
-    copy: Option<Status>,
+    workers: Box<dyn Workers>,
+    /// The running job and its epoch. `None` until this mover has prepared both cells, and after a failure.
+    job: Option<(Epoch, Reports)>,
+    /// The last report of a job.
+    progress: Progress,
     undo: UndoCopier,
-    /// Whether the initial copy of the rows is complete.
-    has_rows: bool,
-    /// Whether tenants kept one of the cells busy during the last page.
-    is_busy: bool,
-    /// Whether the digests are complete and the check that the account could be moved back has passed.
+    /// Whether the check that the account could be moved back has passed.
     is_rehearsed: bool,
-    /// The longest round of catching up after which the source is fenced.
-    last_round: Duration,
     /// When this mover began to hold up the account's requests, starting with uploads through cell endpoints.
     held_since: Option<Instant>,
     /// How long requests were paused. Set once the target serves the account.
     pause: Option<Duration>,
-    /// How long the last round of catching up took.
-    round: Option<Duration>,
     /// Reads the source before an earlier copy in the target is deleted.
     verification: Verification,
 }
 
 impl Mover {
-    pub fn new(source: Option<Link>, target: Option<Link>, pace: Pace) -> Self {
-        let last_round = LAST_ROUND_FIRST;
+    pub fn new(source: Option<Link>, target: Option<Link>, pace: Pace, workers: Box<dyn Workers>) -> Self {
         Self {
             source,
             target,
             pace,
-            copy: None,
+            workers,
+            job: None,
+            progress: Progress::default(),
             undo: UndoCopier::default(),
-            has_rows: false,
-            is_busy: false,
             is_rehearsed: false,
-            last_round,
             held_since: None,
             pause: None,
-            round: None,
             verification: Verification::default(),
         }
     }
@@ -72,7 +82,7 @@ impl Mover {
     /// How long the account would wait if it were fenced now; `None` until the copy has caught up once.
     pub fn expected_pause(&self) -> Option<Duration> {
         // One more round, and about as much again for the fence, the decision and the activation.
-        self.round.map(|round| round * 2)
+        self.progress.round.map(|round| round * 2)
     }
 
     /// Does the next piece of work, and returns the move as it is then. Called until the move has ended.
@@ -80,6 +90,7 @@ impl Mover {
     /// # Errors
     /// When the step should be retried. A permanent failure is recorded in the directory instead of being returned.
     pub async fn advance(&mut self, now: &Move, directory: &dyn Directory) -> Result<Move, Failure> {
+        self.job.take_if(|(epoch, _)| *epoch != now.epoch);
         let retreat = |gives_up| directory.record(now.epoch, Event::Retreat { gives_up });
         let next = match &now.step {
             Step::Copying => match self.copy(now).await {
@@ -142,49 +153,57 @@ impl Mover {
         Ok(true)
     }
 
-    /// Transfers one page. Returns whether the source can be fenced.
+    fn start(&mut self, now: &Move, series: Series) -> Result<Reports, Failure> {
+        self.progress.stage = Stage::Copying;
+        self.workers.start(now, CopyAccount { series, epoch: now.epoch, has_rows: self.progress.has_rows })
+    }
+
+    /// The copy can be complete already if the directory was restored to a state before the fence.
+    fn is_ready(&self) -> bool {
+        matches!(self.progress.stage, Stage::Ready | Stage::Complete)
+    }
+
+    /// Waits for the job's next report. Cancel-safe.
+    async fn receive(&mut self, job: &mut Reports) -> Result<(), Failure> {
+        let ended = || Err(Failure::Transient("the worker's job ended unexpectedly".into()));
+        let report = job.next().await.unwrap_or_else(ended)?;
+        self.progress = Progress { round: report.round.or(self.progress.round), ..report };
+        match &self.progress.stage {
+            Stage::Stalled(why) => Err(Failure::Transient(why.clone())),
+            Stage::Copying | Stage::Ready | Stage::Complete => Ok(()),
+        }
+    }
+
+    /// Starts the job if necessary, and handles one report. Returns whether the source can be fenced.
     async fn copy(&mut self, now: &Move) -> Result<bool, Failure> {
         let (source, target) = self.cells(now)?;
-        let status = match self.copy.take() {
-            Some(status) => status,
+        let mut job = match self.job.take() {
+            Some((_, job)) => job,
             None => {
                 if !self.clear_target(&source, &target, now).await? {
                     return Ok(false);
                 }
-                let status = prepare(&source, &target, now).await?;
-                self.undo.prepare(&source, &target).await?;
-                status
+                let series = prepare(&source, &target, now).await?;
+                self.start(now, series)?
             }
         };
-        // Stop throttling after the initial copy, or the copy might never catch up again.
-        let feed_end = if self.is_busy && !self.has_rows { Some(source.status().await?.feed_end) } else { None };
-        let began = self.pace.clock.now();
-        // Undo records share blobs with the copy's objects, so they are sent after the initial copy and before the page that replaces those objects.
-        let has_records =
-            if self.has_rows { self.undo.pages((&source, &target), now.began, &self.pace).await } else { Ok(false) };
-        let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
-        let took = self.pace.clock.now() - began;
-        // A copy that paused while it is behind the account's writes could fall behind permanently.
-        let has_all_changes = feed_end.is_some() && moved.status.read_to >= feed_end;
-        (self.copy, self.is_busy) = (Some(moved.status), moved.is_busy);
-        self.has_rows |= moved.has_caught_up;
-        // The rows are copied even while the log cannot be, because a change of the account's undo days is among them.
-        if !(has_records? && moved.has_caught_up) {
-            if moved.is_busy && has_all_changes {
-                self.pace.give_way(took).await;
+        let mut can_fence = false;
+        if self.is_ready() {
+            if !self.is_rehearsed {
+                rehearse(self.workers.paired(now).await?).await?;
+                self.is_rehearsed = true;
             }
-            return Ok(false);
+            // These links were idle during the copy, and the cutover has no time to pass over a hung node.
+            try_join(source.status(), target.status()).await?;
+            can_fence = self.drain_endpoints(&source, now.epoch).await;
+            if self.progress.stage == Stage::Ready {
+                self.receive(&mut job).now_or_never().transpose()?;
+            }
+        } else {
+            self.receive(&mut job).await?;
         }
-        self.round = Some(took);
-        if !self.is_rehearsed {
-            self.is_rehearsed = rehearse(&source, &target).await?;
-            return Ok(false);
-        }
-        let is_near = took <= self.last_round;
-        if !is_near {
-            self.last_round = (self.last_round * 2).min(LAST_ROUND_MAX);
-        }
-        Ok(is_near && self.drain_endpoints(&source, now.epoch).await)
+        self.job = Some((now.epoch, job));
+        Ok(can_fence && self.is_ready())
     }
 
     /// Holds back new uploads through cell endpoints. Returns true once the others have finished, or have had their time.
@@ -201,12 +220,15 @@ impl Mover {
         !has_uploads || self.pace.clock.now() >= since + ENDPOINT_UPLOADS_AWAITED
     }
 
-    /// Fences the source, carries the rest, and proves that the copy equals the account.
+    /// Fences the source, waits for the last changes, and proves that the copy equals the account.
     async fn fence(&mut self, now: &Move) -> Result<(), Failure> {
         let (source, target) = self.cells(now)?;
-        let mut status = match self.copy.take() {
-            Some(status) => status,
-            None => target.status().await?,
+        let mut job = match self.job.take() {
+            Some((_, job)) => job,
+            None => {
+                let status = target.status().await?;
+                self.start(now, Series::of(now.began, &status))?
+            }
         };
         self.held_since.get_or_insert(self.pace.clock.now());
         for failure in source.call_all::<()>(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
@@ -217,15 +239,14 @@ impl Mover {
         }
         source.order(Order::Fence { epoch: now.epoch }, Terms::default()).await?;
         FailPoint::MoveFenced.pass();
-        while !self.undo.page((&source, &target), now.began, None).await? {}
-        loop {
-            let moved = transfer::page((&source, &target), now.began, status, None).await?;
-            status = moved.status;
-            if moved.has_caught_up {
-                break;
-            }
+        while self.progress.stage != Stage::Complete {
+            self.receive(&mut job).await?;
         }
-        let (own, copy): (Proof, Proof) = try_join(source.call(&Call::Prove), target.call(&Call::Prove)).await?;
+        // Concurrent calls on one link would go to different nodes.
+        let forks = (source.fork(), target.fork());
+        let (own, copy, ()): (Proof, Proof, ()) =
+            try_join3(source.call(&Call::Prove), target.call(&Call::Prove), self.undo.verify(&forks.0, &forks.1))
+                .await?;
         if (own.presence, copy.presence) != (Presence::Fenced { epoch: now.epoch }, Presence::Copy { began: now.began })
         {
             return Err(Failure::Transient(format!(
@@ -257,7 +278,7 @@ impl Mover {
 }
 
 /// Creates the copy in the target, and enables the source's change feed before the first page is read.
-async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Status, Failure> {
+async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Series, Failure> {
     let order = Order::Prepare { began: now.began, keeps: now.keeps };
     let status = target.order(order, Terms { follower: source.follower(), ..Terms::default() }).await?;
     // Do not register the follower again once it has read the feed. If it has expired, that would hide missing entries.
@@ -265,15 +286,11 @@ async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Status, Fai
         source.call::<()>(&Call::Follow { follower: target.follower() }).await?;
     }
     FailPoint::MoveStep.pass();
-    Ok(status)
+    Series::begin(target, now.began).await
 }
 
-/// Advances the digest computation in both cells. When it is complete, checks that the account could be moved back and returns true.
-async fn rehearse(source: &Link, target: &Link) -> Result<bool, Failure> {
-    if try_join(source.call(&Call::Sum), target.call(&Call::Sum)).await? != (true, true) {
-        return Ok(false);
-    }
+/// Checks that the account could be moved back.
+async fn rehearse((source, target): (Link, Link)) -> Result<(), Failure> {
     let page: Bytes = target.call(&Call::Sample).await?;
-    source.call::<()>(&Call::Try { page }).await?;
-    Ok(true)
+    source.call(&Call::Try { page }).await
 }

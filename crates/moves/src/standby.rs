@@ -2,11 +2,12 @@
 
 use crate::{
     Link, Order, Pace, Presence,
-    call::{Call, Chunk, Exported, Failure, Proof, Status, Terms},
+    call::{self, Call, Chunk, Exported, Failure, Proof, Status, Terms},
     discard::{self, DiscardProof},
-    transfer,
+    series, transfer,
 };
 use bulkhead_model::Epoch;
+use serde::{Deserialize, Serialize};
 
 /// Creates or resumes the copy `began`. Both cells then keep their change feeds indefinitely.
 ///
@@ -36,18 +37,38 @@ pub async fn forget(copy: &Link) -> Result<(), Failure> {
     discard::forget(copy, DiscardProof::Provisional).await
 }
 
-/// The copy after one page.
+/// The digests of an account and its standby at the same position. Each is hashed, so that the size does not depend on the number of buckets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    home: [u8; 16],
+    copy: [u8; 16],
+    /// Describes the first difference to the operator.
+    detail: Option<String>,
+}
+
+impl Digests {
+    pub fn new(home: &Proof, copy: &Proof) -> Self {
+        let hash =
+            |proof: &Proof| xxhash_rust::xxh3::xxh3_128(&call::encode(&(proof.account, &proof.buckets))).to_be_bytes();
+        Self { home: hash(home), copy: hash(copy), detail: home.difference(copy) }
+    }
+
+    pub fn difference(&self) -> Option<&str> {
+        (self.home != self.copy).then(|| self.detail.as_deref().unwrap_or("the checksums differ"))
+    }
+}
+
+/// The copy after some pages.
 pub struct Followed {
     pub status: Status,
     pub has_caught_up: bool,
-    /// The digests of account and copy were compared, and are equal.
-    pub is_proven: bool,
+    pub digests: Option<Digests>,
 }
 
-/// Transfers one page. With `proves`, compares the digests if the copy has everything then.
+/// Transfers some pages. With `proves`, reads both digests if the copy has everything then.
 ///
 /// # Errors
-/// [`Failure::Permanent`] when the feed no longer has what the copy needs, or the copy differs.
+/// [`Failure::Permanent`] when the feed no longer has what the copy needs.
 pub async fn follow(
     (home, copy): (&Link, &Link),
     began: Epoch,
@@ -56,27 +77,30 @@ pub async fn follow(
     pace: &Pace,
 ) -> Result<Followed, Failure> {
     let (since, position) = (pace.clock.now(), status.position.clone());
-    let (exported, proof): (Exported, Option<Proof>) = if proves {
-        home.call(&Call::ExportProven { follower: copy.follower(), position }).await?
+    let answer = if proves {
+        home.call(&Call::ExportProven { follower: copy.follower(), position }).await
     } else {
-        (home.call(&Call::Export { follower: copy.follower(), position }).await?, None)
+        home.call(&Call::Export { follower: copy.follower(), position })
+            .await
+            .map(|exported: Exported| (exported, None))
     };
+    let (exported, proof): (Exported, Option<Proof>) = series::confirm(answer, copy, status.step).await?;
     // A copy that takes no more pages, as in a full cell, is still better than none.
     let moved = transfer::import((home, copy), began, status, exported, Some(pace)).await;
     let moved = moved.map_err(|failure| Failure::Transient(failure.to_string()))?;
-    let mut followed = Followed { status: moved.status, has_caught_up: moved.has_caught_up, is_proven: false };
+    let mut followed = Followed { status: moved.status, has_caught_up: moved.has_caught_up, digests: None };
     if !moved.has_caught_up {
         if moved.is_busy && home.status().await?.feed_end <= followed.status.read_to.unwrap_or(0) {
             pace.give_way(pace.clock.now() - since).await;
         }
     } else if proves && home.call::<bool>(&Call::Sum).await? & copy.call::<bool>(&Call::Sum).await? {
         let Some(proof) = proof else { return Ok(followed) };
-        let difference = proof.difference(&copy.call(&Call::Prove).await?);
-        // An earlier leader may have imported another page.
-        followed.is_proven = copy.status().await?.step == followed.status.step;
-        if let Some(difference) = difference.filter(|_| followed.is_proven) {
-            return Err(Failure::Permanent(difference));
-        }
+        let digests = Digests::new(&proof, &copy.call(&Call::Prove).await?);
+        // Another worker may have imported a page.
+        let now = copy.status().await?;
+        followed.digests =
+            ((now.presence, now.step) == (followed.status.presence, followed.status.step)).then_some(digests);
+        followed.status = now;
     }
     Ok(followed)
 }

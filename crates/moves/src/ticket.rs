@@ -96,6 +96,7 @@ impl Grant {
             Call::Order(..)
             | Call::ProvenOrder { .. }
             | Call::ActivateOutdated { .. }
+            | Call::BeginSeries { .. }
             | Call::Drop { .. }
             | Call::Forget { .. }
             | Call::ProvenForget { .. }
@@ -113,7 +114,7 @@ impl Grant {
             | Call::Unsent { .. }
             | Call::IsProvisional
             | Call::PutBack { .. }
-            | Call::Undo(UndoCall::Keep { .. })
+            | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
             | Call::Damage(DamageCall::Searched { .. })
             | Call::Rescue(rescue::Call::List { .. } | rescue::Call::Merge { .. } | rescue::Call::Download { .. }) => {
                 false

@@ -47,7 +47,7 @@ pub struct UndoExported {
     pub is_last: bool,
 }
 
-/// A mover's progress with the undo log.
+/// A move's progress with the undo log.
 #[derive(Default)]
 pub(crate) struct UndoCopier {
     /// The copy's position as it was last seen. `None` after a failure, and while a cell cannot move undo logs.
@@ -79,7 +79,7 @@ impl UndoCopier {
     /// Transfers pages until the copy has caught up, or the rows must have their turn. Returns whether it has caught up.
     pub async fn pages(&mut self, cells: (&Link, &Link), began: Epoch, pace: &Pace) -> Result<bool, Failure> {
         for _ in 0..UNDO_PAGES_PER_ROUND {
-            if self.page(cells, began, Some(pace)).await? {
+            if self.page(cells, began, pace).await? {
                 return Ok(true);
             }
         }
@@ -87,7 +87,7 @@ impl UndoCopier {
     }
 
     /// Transfers one page. Returns whether the copy has all records that the source had when it was asked.
-    pub async fn page(&mut self, cells: (&Link, &Link), began: Epoch, pace: Option<&Pace>) -> Result<bool, Failure> {
+    pub async fn page(&mut self, cells: (&Link, &Link), began: Epoch, pace: &Pace) -> Result<bool, Failure> {
         let (source, target) = cells;
         if self.position.is_none() {
             self.prepare(source, target).await?;
@@ -100,14 +100,26 @@ impl UndoCopier {
         };
         let imported = async {
             let receipt = target.call(&Call::Undo(UndoCall::Import { began, page })).await?;
-            transfer::relay(receipt, (Some(&source.cell), target), pace, |blob, chunk| source.chunk(blob.id, chunk))
-                .await
+            transfer::relay(receipt, (Some(&source.cell), target), Some(pace), |blob, chunk| {
+                source.chunk(blob.id, chunk)
+            })
+            .await
         };
         imported.await.map_err(|failure| explained(source, failure))?;
         let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;
         let has_caught_up = exported.is_last && position == exported.position;
         self.position = Some(position);
         Ok(has_caught_up)
+    }
+
+    /// Checks that the copy has all records of the fenced source. Digests do not cover the log.
+    pub async fn verify(&mut self, source: &Link, target: &Link) -> Result<(), Failure> {
+        self.prepare(source, target).await?;
+        let Some(position) = self.position.clone() else { return Ok(()) };
+        if source.call(&Call::Undo(UndoCall::IsComplete { position })).await? {
+            return Ok(());
+        }
+        Err(Failure::Transient("the copy lacks the last records of the undo log".into()).of(&target.cell))
     }
 
     /// Lets the source keep its log. After a mover has crashed the position is unknown, and a move back copies the whole log.

@@ -1,13 +1,21 @@
-//! Golden bytes of the failover to a copy, which version 12 added.
+//! Golden bytes of the standby commands that version 12 added.
 
 use super::{Lines, cell};
 use crate::{directory::command::Envelope, transfers::standbys::command::StandbyCommand};
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{
+    AccountId, Epoch, Timestamp,
+    api::control_plane::{Figures, InSync},
+};
 
 #[test]
-fn a_failover_to_a_copy_has_the_bytes_it_was_released_with() {
+fn standby_commands_have_the_bytes_they_were_released_with() {
     let (mut lines, account) = (Lines::default(), AccountId::new(AccountId::FIRST).expect("in range"));
     let command = StandbyCommand::FailOverToCopy { account, to: cell(), is_stale: true };
     lines.add("Command.FailOverToCopy", &Envelope { time: Timestamp(300), command, who: None });
+    let (none, in_sync) = (Figures::default(), InSync { position: 3, at: Timestamp(4) });
+    let command = StandbyCommand::AddCheckedStandby { account, cell: cell(), seen: none, holds: none };
+    lines.add("Command.AddCheckedStandby", &Envelope { time: Timestamp(300), command, who: None });
+    let command = StandbyCommand::NoteInSync { standbys: vec![((account, cell()), (Epoch(2), in_sync))] };
+    lines.add("Command.NoteInSync", &Envelope { time: Timestamp(300), command, who: None });
     lines.assert_pinned(include_str!("v12_copies.txt"));
 }

@@ -8,3 +8,4 @@ pub mod endpoints;
 pub(crate) mod plan;
 pub mod read;
 pub mod rules;
+pub mod task;

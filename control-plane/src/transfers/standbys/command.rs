@@ -71,12 +71,27 @@ pub enum StandbyCommand {
         to: CellId,
         is_stale: bool,
     },
+    /// Like `AddStandby`, but the proposer checks the fleet's limit, because counting would hold up the log. Format 12.
+    AddCheckedStandby {
+        account: AccountId,
+        cell: CellId,
+        seen: Figures,
+        holds: Figures,
+    },
+    /// Records newer comparisons of standbys that are following, and whose copies began at these epochs. Format 12.
+    NoteInSync {
+        standbys: Vec<((AccountId, CellId), (Epoch, InSync))>,
+    },
 }
 
 impl CommandSet for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
     fn version(&self) -> u8 {
-        if matches!(self, Self::FailOverToCopy { .. }) { V12 } else { V11 }
+        if matches!(self, Self::FailOverToCopy { .. } | Self::AddCheckedStandby { .. } | Self::NoteInSync { .. }) {
+            V12
+        } else {
+            V11
+        }
     }
 }

@@ -8,3 +8,4 @@ pub mod endpoints;
 mod plan;
 mod read;
 pub mod record;
+pub mod task;

@@ -1,7 +1,11 @@
-//! Reads the records of failovers.
+//! Reads the records of standbys and failovers.
 
 use super::record::UnsentPage;
-use crate::directory::{keys, read::get, record::moves::FailoverRecord};
+use crate::directory::{
+    keys,
+    read::{get, moves::all_copies},
+    record::moves::FailoverRecord,
+};
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
 
@@ -16,4 +20,9 @@ pub fn unsent(
     page: u32,
 ) -> Result<Option<UnsentPage>, StoreError> {
     get(view, keys::META, &keys::unsent(account, from, page))
+}
+
+/// Counts the fleet's standbys by reading every copy's record.
+pub fn count(view: &dyn Reader) -> Result<usize, StoreError> {
+    Ok(all_copies(view)?.iter().filter(|(_, copy)| copy.phase().is_some()).count())
 }

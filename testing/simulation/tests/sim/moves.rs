@@ -1,6 +1,6 @@
 //! Runs with two cells, between which the account moves back and forth while clients work and faults happen.
 //!
-//! Real: the mover, both cells' parts, and the routers. The directory is a value in memory that is away now and then. Movers die, and some work on for a
+//! Real: the mover, its job, both cells' parts, and the routers. The directory is a value in memory that is away now and then. Movers die, and some work on for a
 //! while beside their successors, as those of a deposed leader do.
 
 use crate::{
@@ -13,17 +13,19 @@ use crate::{
 };
 use bulkhead_model::{CellId, ClaimId, Epoch, routing::Home};
 use bulkhead_moves::{
-    Directory, Event, Link, Move, Mover, Pace, Presence, Step,
+    Directory, Event, Link, Move, Mover, Pace, Presence, Reports, Step, Workers,
     call::Failure,
+    copier::CopyAccount,
     discard::{self, Verification},
     kept,
     limits::FENCES_MAX,
+    series::Series,
 };
 use bulkhead_service::{Env, client::Client, env::Rng};
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
 /// The longest life of a mover while there are faults, and how long it may outlive that, milliseconds.
 const LIFE_MS: u64 = 6_000;
@@ -69,6 +71,38 @@ impl Directory for Register {
     }
 }
 
+/// Runs each job in a task of its own, which may outlive its mover.
+struct Detached {
+    register: Register,
+    pace: Pace,
+}
+
+impl Workers for Detached {
+    fn start(&self, now: &Move, job: CopyAccount) -> Result<Reports, Failure> {
+        let (source, target, pace) = (self.register.link(&now.from), self.register.link(&now.to), self.pace.clone());
+        let stale_for = Duration::from_millis(self.register.rng.below(2) * self.register.rng.below(DEPOSED_MS));
+        let (sender, reports) = watch::channel(None);
+        tokio::runtime::Handle::current().spawn(async move {
+            let report = |progress| drop(sender.send_replace(Some(Ok(progress))));
+            tokio::select! {
+                biased;
+                () = sender.closed().then(|()| sleep(stale_for)) => {}
+                result = job.copy((&source, &target), &pace, &report).boxed() => drop(sender.send_replace(Some(result))),
+            }
+        });
+        let reports = stream::unfold(reports, |mut reports| async move {
+            reports.changed().await.ok()?;
+            let report = reports.borrow_and_update().clone()?;
+            Some((report, reports))
+        });
+        Ok(reports.fuse().boxed())
+    }
+
+    fn paired<'a>(&'a self, now: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>> {
+        Box::pin(async move { Ok((self.register.link(&now.from), self.register.link(&now.to))) })
+    }
+}
+
 impl Register {
     fn apply(&self, seen: Epoch, event: Event) {
         let state = &mut *self.state.lock();
@@ -106,7 +140,7 @@ impl Register {
 
     /// Moves the account again and again, as the control plane's leader would.
     async fn work(self, env: Env) {
-        let pace = Pace { clock: env.clock.clone(), bytes_per_second: 64 << 20 };
+        let pace = Pace::new(env.clock.clone(), 64 << 20, &bulkhead_moves::Window::default());
         loop {
             let last = self.state.lock().last.clone();
             let Some(mut now) = last.clone().filter(|last| !last.has_ended()) else {
@@ -114,7 +148,8 @@ impl Register {
                 self.begin(last.as_ref(), self.look_after(last.as_ref(), &pace).await);
                 continue;
             };
-            let mut mover = Mover::new(Some(self.link(&now.from)), Some(self.link(&now.to)), pace.clone());
+            let workers = Box::new(Detached { register: self.clone(), pace: pace.clone() });
+            let mut mover = Mover::new(Some(self.link(&now.from)), Some(self.link(&now.to)), pace.clone(), workers);
             let began = now.began;
             while now.began == began && !now.has_ended() {
                 if let Err(failure) = mover.advance(&now, &self).await {
@@ -133,11 +168,16 @@ impl Register {
         // Decided by the move, so that all movers agree, as they do through the directory.
         let (looked, keeps) = match last.epoch.0 % 3 {
             0 => (discard_verified(&home, &copy, last.epoch, pace).await, None),
-            _ => (kept::follow(&home, &copy, last.epoch, pace).await.map(drop), Some(last.epoch)),
+            _ => (follow(&home, &copy, last.epoch, pace).await, Some(last.epoch)),
         };
         self.wires.note(format_args!("the kept copy: {looked:?}"));
         keeps
     }
+}
+
+async fn follow(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<(), Failure> {
+    kept::follow(home, copy, Series::begin(copy, began).await?, pace).await?;
+    Ok(())
 }
 
 async fn discard_verified(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<(), Failure> {

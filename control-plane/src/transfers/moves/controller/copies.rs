@@ -2,7 +2,7 @@
 //!
 //! Deleting a copy requires a proof from [`super::discards`].
 
-use super::discards::Prover;
+use super::{discards::Prover, jobs};
 use crate::{
     cell_client::CellError,
     context::{Context, workers::Failures},
@@ -10,19 +10,19 @@ use crate::{
         DirectoryError, read,
         record::moves::{CopyRecord, CopyState},
     },
-    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE},
-    transfers::moves::{
-        command::MoveCommand,
-        plan::{pace, propose},
-    },
+    dispatch::Job,
+    limits::{COPY_EXPIRY_LOOK, COPY_RETRY_PAUSE},
+    transfers::moves::{command::MoveCommand, plan::propose, task::UpdateKeptCopy},
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link,
     call::{self, Call, Failure},
     discard::{self, DiscardProof},
-    kept,
+    series::Series,
 };
+use futures::FutureExt as _;
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The next thing to do with a copy.
@@ -36,6 +36,7 @@ enum Need {
 }
 
 /// A copy as the directory has it now.
+#[derive(PartialEq)]
 struct Seen {
     record: CopyRecord,
     /// The account's cell.
@@ -68,13 +69,29 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
     Ok(Some(Seen { record, home, need }))
 }
 
+/// Waits until a copy's record changes or the copy needs something else.
+async fn changed(cx: &Context, account: AccountId, cell: &CellId, seen: &Seen) -> Result<(), DirectoryError> {
+    let mut watch = cx.directory.watch(account);
+    loop {
+        let left = seen.record.until.0.checked_sub(cx.env.clock.wall().0).map(|ms| Duration::from_millis(ms.max(1)));
+        if look(cx, account, cell)?.as_ref() != Some(seen) {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            () = watch.changed() => {}
+            () = tokio::time::sleep(left.unwrap_or(Duration::MAX).min(COPY_EXPIRY_LOOK)) => {}
+        }
+    }
+}
+
 /// Works on a copy until it is gone.
 pub(super) async fn keep(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
-    let mut keeper = Keeper { cx, account, cell, prover: Prover::new(cx, inspections) };
+    let mut keeper = Keeper { cx, account, cell, prover: Prover::new(cx, inspections), job: None };
     let mut failures = Failures::default();
     while let Some(seen) = look(cx, account, cell)? {
         let began = seen.record.began;
@@ -107,6 +124,8 @@ struct Keeper<'a> {
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,
+    /// The job that updates the copy, and the epoch at which that copy began. `None` after a failure.
+    job: Option<(Epoch, Job<UpdateKeptCopy>)>,
 }
 
 impl Keeper<'_> {
@@ -117,19 +136,33 @@ impl Keeper<'_> {
             Some(home) => cx.cells.link(home, account).await?,
             None => None,
         };
+        // The proof for a deletion may take long, and a failover needs a recent copy until then.
+        let follows =
+            seen.record.state == CopyState::Following && matches!(seen.need, Need::Follow | Need::DiscardIfProven);
+        let links = home.as_ref().zip(copy.as_ref()).filter(|_| follows);
+        self.job.take_if(|(of, _)| links.is_none() || *of != began);
+        let started = match links {
+            Some(links) if self.job.is_none() => self.start(seen, links).boxed().await?,
+            Some(_) | None => Ok(()),
+        };
         match (&seen.need, &home, &copy) {
-            (Need::Follow, Some(home), Some(copy)) => match kept::follow(home, copy, began, &pace(cx)).await {
-                Ok(true) => tokio::time::sleep(COPY_FOLLOW_EVERY).await,
-                followed => return Ok(followed.map(drop)),
-            },
+            (Need::Follow, ..) if started.is_err() => return Ok(started),
             (Need::DiscardIfProven, _, Some(copy)) => {
-                // The proof may take long, and a failover needs a recent copy until then.
-                if let Some(home) = home.as_ref().filter(|_| seen.record.state == CopyState::Following)
-                    && let Err(failure) = kept::follow(home, copy, began, &pace(cx)).await
-                {
-                    tracing::debug!(%account, %failure, "could not update a copy that is due for deletion");
-                }
-                return match self.prover.advance(copy).await? {
+                let following = async {
+                    let mut outcome = started;
+                    loop {
+                        if let Err(failure) = outcome {
+                            tracing::debug!(%account, %failure, "could not update a copy that is due for deletion");
+                        }
+                        outcome = report(&mut self.job).await;
+                    }
+                };
+                let proven = tokio::select! {
+                    biased;
+                    proven = self.prover.advance(copy).boxed() => proven?,
+                    never = following.boxed() => never,
+                };
+                return match proven {
                     Ok(Some(proof)) => self.discard(seen, home.as_ref(), Some((copy, proof))).await,
                     unproven => Ok(unproven.map(drop)),
                 };
@@ -142,18 +175,36 @@ impl Keeper<'_> {
                      delete the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
-            (Need::Follow | Need::Nothing, ..) => tokio::time::sleep(COPY_RETRY_PAUSE).await,
+            (Need::Follow | Need::Nothing, ..) => tokio::select! {
+                biased;
+                changed = changed(cx, account, self.cell, seen) => changed?,
+                outcome = report(&mut self.job) => return Ok(outcome),
+            },
         }
         Ok(Ok(()))
     }
 
+    async fn start(&mut self, seen: &Seen, (home, copy): (&Link, &Link)) -> Result<Result<(), Failure>, CellError> {
+        let (cx, account, began) = (self.cx, self.account, seen.record.began);
+        let task = match Series::begin(copy, began).await {
+            Ok(series) => UpdateKeptCopy { series },
+            Err(failure) => return Ok(Err(failure)),
+        };
+        if look(cx, account, self.cell)?.as_ref() != Some(seen) {
+            return Ok(Err(Failure::Transient("the copy's record has changed".into())));
+        }
+        self.job = Some((began, jobs::to_copy(cx, account, (&home.cell, self.cell), began, task)));
+        Ok(Ok(()))
+    }
+
     async fn discard(
-        &self,
+        &mut self,
         seen: &Seen,
         home: Option<&Link>,
         copy: Option<(&Link, DiscardProof)>,
     ) -> Result<Result<(), Failure>, CellError> {
         let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
+        self.job = None;
         // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
         let (state, trouble) = (CopyState::Unwanted, seen.record.trouble.clone());
         propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
@@ -177,4 +228,11 @@ impl Keeper<'_> {
         propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?;
         Ok(Ok(()))
     }
+}
+
+/// Waits for the next report, if there is a job. Drops the job after a failure. Cancel-safe.
+async fn report(slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), Failure> {
+    let Some((_, job)) = slot else { return std::future::pending().await };
+    let outcome = jobs::report(job).await.and_then(|round| round.map_err(Failure::Transient));
+    outcome.inspect_err(|_| *slot = None)
 }

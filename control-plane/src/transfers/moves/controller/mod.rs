@@ -5,6 +5,9 @@
 mod copies;
 pub mod discards;
 mod drains;
+pub mod jobs;
+#[cfg(test)]
+mod tests;
 
 use super::{
     command::MoveCommand,
@@ -20,11 +23,12 @@ use crate::{
         DirectoryError, read,
         record::moves::{MoveRecord, Purpose},
     },
-    limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE},
+    limits::MOVE_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
 use futures::{FutureExt as _, future::BoxFuture};
+use jobs::{DueCopies, MoveWorkers};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Semaphore;
 
@@ -41,7 +45,14 @@ pub enum Work {
 /// The controller of moves, drains and kept copies.
 pub struct Movers {
     /// Bounds how many accounts are read in full at a time.
-    pub inspections: Arc<Semaphore>,
+    inspections: Arc<Semaphore>,
+    copies: DueCopies,
+}
+
+impl Movers {
+    pub fn new(inspections: Arc<Semaphore>) -> Self {
+        Self { inspections, copies: DueCopies::default() }
+    }
 }
 
 impl Pool for Movers {
@@ -49,27 +60,32 @@ impl Pool for Movers {
     type Work = Work;
     type Error = CellError;
 
-    fn due(&mut self, cx: &Context, _: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
+    fn due(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
         let view = &cx.directory.local_view();
         let moves =
             super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose != Purpose::Failover);
-        let copies = read::moves::all_copies(view)?.into_iter().filter(|(_, copy)| copy.standby.is_none());
         let moves = moves.map(|(account, _)| Work::Move(account));
-        let copies = copies.map(|((account, cell), _)| Work::Copy(account, cell));
         let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
+        let work = |(account, cell)| Work::Copy(account, cell);
+        let copies = self.copies.take(cx, |id| running.contains(&work(id)))?;
+        let copies = copies.into_iter().filter(|(_, copy)| copy.standby.is_none()).map(|(id, _)| work(id));
         Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
     }
 
     fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
         let inspections = Arc::clone(&self.inspections);
-        Box::pin(async move {
-            match &work {
-                Work::Move(account) => drive(&cx, *account).boxed().await,
-                Work::Copy(account, cell) => copies::keep(&cx, (*account, cell), &inspections).boxed().await,
-                Work::Drain(cell) => drains::drain(&cx, cell).boxed().await,
-                Work::Upkeep => drains::upkeep(&cx).boxed().await,
-            }
-        })
+        match work {
+            Work::Move(account) => async move { drive(&cx, account).boxed().await }.boxed(),
+            Work::Copy(account, cell) => self.copies.run((account, cell.clone()), async move {
+                copies::keep(&cx, (account, &cell), &inspections).boxed().await
+            }),
+            Work::Drain(cell) => async move { drains::drain(&cx, &cell).boxed().await }.boxed(),
+            Work::Upkeep => async move { drains::upkeep(&cx).boxed().await }.boxed(),
+        }
+    }
+
+    fn reset(&mut self) {
+        self.copies.reset();
     }
 }
 
@@ -82,18 +98,20 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
     let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
     let first = addresses()?;
-    let mut mover = Mover::new(cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?, pace(cx));
+    let (source, target) = (cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?);
+    let mut mover = Mover::new(source, target, pace(cx), Box::new(MoveWorkers { cx: cx.clone(), account }));
+    let mut watch = cx.directory.watch(account);
     let (directory, mut failures) = (MoveDirectory { cx, account }, Failures::default());
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {
-        // Watch for cancellation, because a page can take a long time. The transition to `Fencing` is made by this mover itself.
+        // Watch for cancellation, because the next report can take a long time. The transition to `Fencing` is made by this mover itself.
         let goes_on = |now: MoveRecord| now.state == record.state || now.state.step == Step::Fencing;
         let cancelled = async {
-            while record.state.step != Step::Copying || stored()?.is_some_and(goes_on) {
-                tokio::time::sleep(MOVE_CHANGE_LOOK).await;
+            while record.state.step != Step::Copying || stored()?.is_some_and(goes_on) && addresses()? == first {
+                watch.changed().await;
             }
-            Ok::<_, DirectoryError>(())
+            Ok::<_, CellError>(())
         };
         let advanced = tokio::select! {
             advanced = mover.advance(&record.state, &directory) => advanced,

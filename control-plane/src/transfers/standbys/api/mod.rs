@@ -9,6 +9,7 @@ use crate::{
     context::Context,
     directory::{
         command::Refusal,
+        format::V12,
         read,
         record::{
             Account,
@@ -22,6 +23,7 @@ use crate::{
     },
     limits::standbys::{
         ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
+        STANDBYS_MAX,
     },
     transfers::moves,
 };
@@ -151,8 +153,15 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Bod
                     .map_err(|why| refused(why.to_string()))?;
             }
         }
-        let holds = moves::plan::holds(&plan.source);
-        propose(&cx, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
+        let (holds, cell, seen) = (moves::plan::holds(&plan.source), plan.to, plan.seen);
+        let command = if cx.directory.replica().version() < V12 {
+            StandbyCommand::AddStandby { account: id, cell, seen, holds }
+        } else if super::read::count(&cx.directory.local_view())? < STANDBYS_MAX {
+            StandbyCommand::AddCheckedStandby { account: id, cell, seen, holds }
+        } else {
+            return Err(refused(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys")));
+        };
+        propose(&cx, command).await?;
     }
     of_account(State(cx), Id(id)).await
 }
@@ -196,7 +205,9 @@ async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> 
     let deadline = cx.env.clock.now() + LAGS_AWAITED;
     let with_lag = |mut one: Standby| {
         async move {
-            if let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &one)).await {
+            if cx.env.clock.now() < deadline
+                && let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &one)).await
+            {
                 one.lag_changes = Some(changes);
                 one.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall().0.saturating_sub(oldest.0)));
             }

@@ -20,6 +20,7 @@ use bulkhead_model::{
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{self, Call, Holdings, Status, Terms},
+    series::Series,
 };
 use bulkhead_replica::Reader;
 
@@ -100,6 +101,8 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     else {
         return Err(refused(id, "the copy changed during the failover; try again"));
     };
+    // A worker may still reach the cell that was written off.
+    Series::begin(link, began).await.map_err(failed)?;
     let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;
     let view = cx.directory.view().await?;
     let email = &held.account.email;

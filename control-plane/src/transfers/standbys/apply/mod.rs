@@ -12,11 +12,11 @@ use crate::{
         keys, read,
         record::{
             Account,
-            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose},
+            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, Standby},
         },
         rules::cell,
     },
-    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX, STANDBYS_PER_ACCOUNT_MAX},
+    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX_V11, STANDBYS_PER_ACCOUNT_MAX},
     transfers::moves,
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
@@ -30,7 +30,24 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
             let account = set.require_account(id)?;
             set.put_account(id, &Account { regions, ..account })?;
         }
-        StandbyCommand::AddStandby { account, cell, seen, holds } => return add(set, account, cell, (seen, holds)),
+        StandbyCommand::AddStandby { account, cell, seen, holds } => {
+            let is_full = super::read::count(set.view)? >= STANDBYS_MAX_V11;
+            return add(set, account, cell, (seen, holds), is_full);
+        }
+        StandbyCommand::AddCheckedStandby { account, cell, seen, holds } => {
+            return add(set, account, cell, (seen, holds), false);
+        }
+        StandbyCommand::NoteInSync { standbys } => {
+            for ((account, cell), (began, in_sync)) in standbys {
+                if let Some(copy) = read::moves::copy(set.view, account, &cell)?
+                    && (copy.began, copy.phase()) == (began, Some(Phase::Following))
+                    && copy.standby.and_then(|known| known.in_sync).is_none_or(|last| last.at < in_sync.at)
+                {
+                    let standby = Some(Standby { phase: Phase::Following, in_sync: Some(in_sync) });
+                    set.put_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
+                }
+            }
+        }
         StandbyCommand::RemoveStandby { account, cell } => return remove(set, account, &cell),
         StandbyCommand::NoteStandby { account, cell, seen: (began, phase), to, in_sync, trouble } => {
             if read::moves::copy(set.view, account, &cell)?
@@ -67,25 +84,28 @@ fn refused(account: AccountId, why: impl Into<String>) -> Decision {
     Err(Refusal::Standby { account, why: why.into() }.into())
 }
 
-fn add(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, (seen, holds): (Figures, Figures)) -> Decision {
+fn add(
+    set: &mut ChangeSet<'_>,
+    id: AccountId,
+    to: CellId,
+    (seen, holds): (Figures, Figures),
+    is_full: bool,
+) -> Decision {
     let account = set.require_account(id)?;
     let mut target = set.require_cell(&to)?;
     let copy = read::moves::copy(set.view, id, &to)?;
     if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
         return Ok(Done::Ok);
     }
-    let all = read::moves::all_copies(set.view)?;
-    let standbys: Vec<_> = all.iter().filter(|(_, copy)| copy.phase().is_some()).map(|((of, _), _)| *of).collect();
+    let standbys = read::moves::copies(set.view, id)?.iter().filter(|(_, copy)| copy.phase().is_some()).count();
     let place = moves::apply::as_target(set, (id, &account), (&to, &target), seen)?;
     let why = match read::moves::running(set.view, id)? {
         Some(record) => Some(moves::rules::is_moving(id, &record.state)),
         None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
             Some(format!("the previous copy in cell {to} is still being deleted"))
         }
-        None if standbys.len() >= STANDBYS_MAX => {
-            Some(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys"))
-        }
-        None if standbys.iter().filter(|of| **of == id).count() >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
+        None if is_full => Some(format!("the fleet has reached the limit of {STANDBYS_MAX_V11} standbys")),
+        None if standbys >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
             "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account standby remove {id}`"
         )),
         None => moves::rules::cannot_move(&account).or_else(|| {

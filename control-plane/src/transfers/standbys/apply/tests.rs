@@ -12,7 +12,10 @@ use crate::{
         standbys::command::StandbyCommand,
     },
 };
-use bulkhead_model::{Epoch, api::control_plane::Figures};
+use bulkhead_model::{
+    Epoch, Timestamp,
+    api::control_plane::{Figures, InSync},
+};
 use bulkhead_moves::Event;
 
 fn phase(fleet: &Fleet, name: &str) -> Option<Phase> {
@@ -123,4 +126,17 @@ fn after_a_failover_to_a_stale_copy_the_unsent_changes_are_unknown() {
         .expect("readable")
         .expect("recorded");
     assert!(matches!(failover.unsent, Some((0, Some(_)))), "{failover:?}");
+}
+
+#[test]
+fn a_late_batch_of_comparisons_changes_nothing() {
+    let compared = |fleet: &mut Fleet, began, at| {
+        let entry = ((account(1), cell("c2")), (Epoch(began), InSync { position: 1, at: Timestamp(at) }));
+        fleet.ok(StandbyCommand::NoteInSync { standbys: vec![entry] });
+        Some(read::moves::copy(&fleet.store, account(1), &cell("c2")).expect("readable")?.standby?.in_sync?.at.0)
+    };
+    let fleet = &mut with_standby();
+    assert_eq!([compared(fleet, 1, 5), compared(fleet, 1, 4), compared(fleet, 2, 6)], [Some(5); 3]);
+    note(fleet, "c2", (1, Phase::Following), Phase::Clearing);
+    assert_eq!((compared(fleet, 1, 7), phase(fleet, "c2")), (None, Some(Phase::Clearing)));
 }

@@ -18,8 +18,12 @@ use crate::{
         standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
     },
     transfers::{
-        moves::plan::pace,
-        standbys::{command::StandbyCommand, plan::LastFailover},
+        moves::controller::jobs,
+        standbys::{
+            command::StandbyCommand,
+            plan::LastFailover,
+            task::{CopyUnsent, UnsentReport},
+        },
     },
 };
 use bulkhead_model::{api::cell::AccountLocks, text};
@@ -27,6 +31,7 @@ use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
     rescue::Rescue,
+    ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
@@ -127,9 +132,11 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
 /// Succeeds only if the serving cell has all versions and messages of the deposed one.
 async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
-    let why = match pass.run(&pace(cx)).await {
-        Ok(None) => return Ok(()),
-        Ok(Some((count, first))) => {
+    let grants = [(&cell, Grant::SendUnsent), (&pass.home.cell, Grant::ReceiveUnsent)];
+    let task = CopyUnsent { search: pass.search, failed_over: pass.failed_over };
+    let why = match jobs::between(cx, account, grants, task).finish().await {
+        Ok(UnsentReport::Complete) => return Ok(()),
+        Ok(UnsentReport::Incomplete { count, first }) => {
             format!("{} cannot be copied; the first is {first}", text::count(count, "unsent write"))
         }
         Err(Failure::Permanent(why)) => {

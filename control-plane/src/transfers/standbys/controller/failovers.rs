@@ -21,6 +21,7 @@ use bulkhead_model::AccountId;
 use bulkhead_moves::{
     Event, Link, Order, Presence, Step,
     call::{Call, Failure, Status, Terms},
+    series::Series,
 };
 use bulkhead_service::fail_point::FailPoint;
 
@@ -53,7 +54,7 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
     }
 }
 
-async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
+pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
     let (account, state) = (target.account, &record.state);
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
@@ -68,8 +69,10 @@ async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<()
             // The record is from an old snapshot of the directory, and the recovery will end it.
             return Err(transient("the account's copy is newer than this failover").of(&target.cell));
         }
+        // A worker that still reaches the old cell must not import a deleted bucket or key after they are listed.
+        let series = Series::begin(target, began).await?;
         let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
-        target.call::<Status>(&drop).await?;
+        series.check(target, &target.call::<Status>(&drop).await?)?;
         FailPoint::MoveStep.pass();
         status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
         FailPoint::MoveStep.pass();

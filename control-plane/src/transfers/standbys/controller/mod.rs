@@ -1,7 +1,8 @@
-//! Maintains a standby: makes the initial copy, sends new changes, and compares digests every minute.
+//! Maintains a standby: prepares its cells, has a worker send the changes, and records the comparison of digests every minute.
 
 mod deposed;
 mod failovers;
+mod following;
 #[cfg(test)]
 mod tests;
 pub mod workers;
@@ -11,29 +12,31 @@ use crate::{
     cell_client::CellError,
     context::{Context, workers::Failures},
     directory::{
-        DirectoryError, read,
+        DirectoryError,
+        format::V12,
+        read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
-    limits::{
-        COPY_RETRY_PAUSE, TROUBLE_AFTER,
-        standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
-    },
+    limits::{COPY_RETRY_PAUSE, TROUBLE_AFTER},
     transfers::moves::{
         self,
         command::MoveCommand,
         controller::discards::{self, Prover},
-        plan::pace,
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
 use bulkhead_moves::{
     Link,
-    call::{self, Call, Chunk, Failure, Status},
-    discard, standby,
+    call::{self, Call, Failure},
+    discard,
+    series::Series,
+    standby,
 };
 use bulkhead_service::fail_point::FailPoint;
-use std::time::Duration;
-use tokio::{sync::Semaphore, time::Instant};
+use following::Following;
+use futures::FutureExt as _;
+use tokio::sync::Semaphore;
+use workers::Comparisons;
 
 pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
@@ -72,14 +75,27 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
     }))
 }
 
+/// Waits until a standby's record or account changes, or one of its cells is written off.
+async fn changed(cx: &Context, (home, copy): (&Link, &Link), seen: &Seen) -> Result<(), CellError> {
+    let mut watch = cx.directory.watch(copy.account);
+    while look(cx, copy.account, &copy.cell)?.as_ref() == Some(seen)
+        && cx.cells.addresses(&home.cell)?.is_some()
+        && cx.cells.addresses(&copy.cell)?.is_some()
+    {
+        watch.changed().await;
+    }
+    Ok(())
+}
+
 /// Works on a standby until it is gone, or a move has taken it over.
-pub async fn keep(
+async fn keep(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
+    comparisons: &Comparisons,
 ) -> Result<(), CellError> {
     let prover = Prover::new(cx, inspections);
-    let mut keeper = Keeper { cx, account, cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
+    let mut keeper = Keeper { cx, account, cell, prover, comparisons, following: None, is_pinned: false };
     let mut failures = Failures::default();
     while let Some(seen) = look(cx, account, cell)? {
         let Err(failure) = keeper.step(&seen).await? else {
@@ -107,23 +123,33 @@ fn in_sync(seen: &Seen) -> Option<InSync> {
     seen.record.standby?.in_sync
 }
 
+/// Prepares both cells for a new job, and stops earlier ones.
+async fn prepare(seen: &Seen, home: &Link, copy: &Link) -> Result<Series, Failure> {
+    let transient = |failure: Failure| Failure::Transient(failure.to_string());
+    let status = standby::prepare(home, copy, seen.record.began).await.map_err(transient)?;
+    if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
+        return Err(Failure::Permanent("the standby's cell has lost its copy".into()).of(&copy.cell));
+    }
+    Series::begin(copy, seen.record.began).await.map_err(transient)
+}
+
 struct Keeper<'a> {
     cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,
-    /// The links to account and copy, and the copy as it was last seen. `None` after a failure.
-    prepared: Option<(Link, Link, Status)>,
-    /// When the digests were last equal.
-    compared: Option<Instant>,
-    pause: Duration,
+    comparisons: &'a Comparisons,
+    /// `None` after a failure.
+    following: Option<Following>,
+    /// Whether the account's cell has confirmed the pin since the job began.
+    is_pinned: bool,
 }
 
 type Stepped = Result<Result<(), Failure>, CellError>;
 
 impl Keeper<'_> {
     async fn note(
-        &self,
+        &mut self,
         seen: &Seen,
         to: Phase,
         in_sync: Option<InSync>,
@@ -140,11 +166,12 @@ impl Keeper<'_> {
             Some((home, _)) => cx.cells.link(home, account).await?,
             None => None,
         };
-        let (copy, prepared) = (cx.cells.link(self.cell, account).await?, self.prepared.take());
+        let copy = cx.cells.link(self.cell, account).await?;
+        let following = self.following.take().filter(|_| matches!(phase, Some(Phase::Copying | Phase::Following)));
         let (Some(phase), Some(copy)) = (phase, &copy) else { return self.delete(seen, home, copy).await };
         let home = match home {
             _ if phase == Phase::Deposed => {
-                return match deposed::depose(cx, copy, home.as_ref()).await? {
+                return match deposed::depose(cx, copy, home.as_ref()).boxed().await? {
                     Ok(next) => Ok(Ok(self.note(seen, next, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
@@ -163,19 +190,60 @@ impl Keeper<'_> {
             return Ok(Err(discards::predates_loss(copy, &home.cell)));
         }
         if phase == Phase::Clearing {
-            self.compared = None;
             return match self.clear(seen, Some(&home), Some(copy)).await? {
                 Ok(true) => Ok(Ok(self.note(seen, Phase::Copying, None, None).await?)),
                 unfinished => Ok(unfinished.map(drop)),
             };
         }
-        match self.follow(seen, prepared.filter(|(of, ..)| of.cell == home.cell), (home.clone(), copy.clone())).await {
+        let mut following = match following.filter(|job| job.can_continue(&home.cell, seen.record.began)) {
+            Some(following) => following,
+            None => match prepare(seen, &home, copy).boxed().await {
+                Ok(_) if look(cx, account, self.cell)?.as_ref() != Some(seen) => return Ok(Ok(())),
+                Ok(series) => {
+                    self.is_pinned = false;
+                    Following::start(cx, (&home, copy), series)
+                }
+                Err(failure) => return self.record(seen, phase, (&home, copy), Err(failure)).boxed().await,
+            },
+        };
+        let outcome = tokio::select! {
+            biased;
+            changed = changed(cx, (&home, copy), seen) => changed.map(|()| None)?,
+            outcome = following.next(&cx.env.clock) => Some(outcome),
+        };
+        self.following = outcome.as_ref().is_none_or(Result::is_ok).then_some(following);
+        let Some(outcome) = outcome else { return Ok(Ok(())) };
+        self.record(seen, phase, (&home, copy), outcome).boxed().await
+    }
+
+    /// Records the job's progress or failure.
+    async fn record(
+        &mut self,
+        seen: &Seen,
+        phase: Phase,
+        (home, copy): (&Link, &Link),
+        outcome: Result<Option<InSync>, Failure>,
+    ) -> Stepped {
+        let (cx, account) = (self.cx, self.account);
+        if matches!(outcome, Ok(Some(_))) && !self.is_pinned {
+            // The pin keeps the account off its cell's endpoint. A copy that a switchover left behind may lack one.
+            if let Err(why) = home.call::<()>(&Call::Pin { follower: copy.follower() }).await {
+                self.following = None;
+                return Ok(Err(Failure::Transient(why.to_string())));
+            }
+            self.is_pinned = true;
+        }
+        let is_routine = phase == Phase::Following && in_sync(seen).is_some() && seen.record.trouble.is_none();
+        match outcome {
+            Ok(Some(in_sync)) if is_routine && cx.directory.replica().version() >= V12 => {
+                self.comparisons.lock().insert((account, self.cell.clone()), (seen.record.began, in_sync));
+            }
             Ok(Some(in_sync)) => self.note(seen, Phase::Following, Some(in_sync), None).await?,
             Ok(None) if seen.record.trouble.is_some() => self.note(seen, phase, in_sync(seen), None).await?,
             Ok(None) => {}
             // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
             Err(Failure::Permanent(why))
-                if discard::served_epoch(&home).await.is_ok()
+                if discard::served_epoch(home).await.is_ok()
                     && look(cx, account, self.cell)?.as_ref() == Some(seen)
                     && !seen.is_moving =>
             {
@@ -188,52 +256,7 @@ impl Keeper<'_> {
         Ok(Ok(()))
     }
 
-    /// Transfers one page. Returns the position if the digests were compared.
-    async fn follow(
-        &mut self,
-        seen: &Seen,
-        prepared: Option<(Link, Link, Status)>,
-        links: (Link, Link),
-    ) -> Result<Option<InSync>, Failure> {
-        let (clock, began) = (&self.cx.env.clock, seen.record.began);
-        // Reuse the previous links, which remember the responsive nodes.
-        let (home, copy, status) = match prepared {
-            Some(prepared) => prepared,
-            None => {
-                let prepared = standby::prepare(&links.0, &links.1, began).await;
-                let status = prepared.map_err(|failure| Failure::Transient(failure.to_string()))?;
-                if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
-                    return Err(Failure::Permanent("the standby's cell has lost its copy".into()).of(self.cell));
-                }
-                (links.0, links.1, status)
-            }
-        };
-        let (at, step) = (clock.wall(), status.step);
-        let proves = self.compared.is_none_or(|compared| clock.now() >= compared + COMPARE_EVERY);
-        let followed = standby::follow((&home, &copy), began, status, proves, &pace(self.cx)).await?;
-        let in_sync = InSync { position: followed.status.read_to.unwrap_or(0), at };
-        if followed.is_proven {
-            if self.compared.is_none() {
-                // The pin keeps the account off its cell's endpoint. A copy that a switchover left behind may lack one.
-                let pinned = home.call::<()>(&Call::Pin { follower: copy.follower() }).await;
-                pinned.map_err(|why| Failure::Transient(why.to_string()))?;
-            }
-            let mut bytes = vec![0; CANARY_BYTES];
-            self.cx.env.rng.fill(&mut bytes);
-            standby::canary(&copy, Chunk::new(bytes.into()))
-                .await
-                .map_err(|why| Failure::Transient(why.to_string()))?;
-            self.compared = Some(clock.now());
-        } else if followed.has_caught_up {
-            let is_idle = followed.status.step == step && !proves;
-            self.pause = if is_idle { (self.pause * 2).min(FOLLOW_PAUSE_MAX) } else { FOLLOW_PAUSE_MIN };
-            tokio::time::sleep(self.pause).await;
-        }
-        self.prepared = Some((home, copy, followed.status));
-        Ok(followed.is_proven.then_some(in_sync))
-    }
-
-    async fn give_up(&self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
+    async fn give_up(&mut self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
         let (account, cell, began, state) = (self.account, self.cell.clone(), seen.record.began, CopyState::Unwanted);
         moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
     }
@@ -258,7 +281,7 @@ impl Keeper<'_> {
         copy: Option<&Link>,
     ) -> Result<Result<bool, Failure>, CellError> {
         let proven = match copy {
-            Some(copy) => match self.prover.advance(copy).await? {
+            Some(copy) => match self.prover.advance(copy).boxed().await? {
                 Ok(Some(proof)) => Some((copy, proof)),
                 unproven => return Ok(unproven.map(|_| false)),
             },

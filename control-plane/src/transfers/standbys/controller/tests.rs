@@ -1,23 +1,50 @@
-//! Tests of a standby whose cell refuses an import.
+//! Tests of the leader and its jobs against scripted cells.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::{FOLLOW_PAUSE_MIN, Keeper, Phase, Prover, StandbyCommand, look};
-use crate::testing::World;
+use super::{Comparisons, Keeper, Phase, Prover, StandbyCommand, failovers, following, look, read};
+use crate::{
+    dispatch::Update,
+    testing::World,
+    transfers::{
+        moves::controller::jobs::{self, DueCopies},
+        standbys::task::{StandbyReport, UpdateStandby},
+    },
+};
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{
-    Order, Presence,
-    call::{self, Call, Exported, Failure, NO_RAW_SPACE, Proof, Status},
+    Presence,
+    call::{self, Call, Digest, Exported, Failure, NO_RAW_SPACE, Proof, Status},
+    series::Series,
+    standby::Digests,
 };
+use bulkhead_service::env::Clock;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::Method;
 use serde_json::json;
+use std::{cell::Cell, collections::BTreeMap, time::Duration};
 use tokio::sync::Semaphore;
 
-fn status(presence: Presence) -> Bytes {
-    call::encode(&Ok::<_, Failure>(Status {
+const COPY: Presence = Presence::Copy { began: Epoch(1) };
+
+thread_local! {
+    /// Whether the script has seen the call that it waits for. A test and its cells share one thread.
+    static HAS_SEEN: Cell<bool> = const { Cell::new(false) };
+}
+
+fn ok(answer: impl serde::Serialize) -> Bytes {
+    call::encode(&Ok::<_, Failure>(answer))
+}
+
+fn refusal(why: &str) -> Bytes {
+    call::encode(&Err::<(), _>(Failure::Permanent(why.into())))
+}
+
+fn status(presence: Presence, step: u64) -> Status {
+    Status {
         presence,
-        step: 0,
+        step,
         position: Bytes::new(),
         read_to: Some(0),
         feed_end: 1,
@@ -25,44 +52,151 @@ fn status(presence: Presence) -> Bytes {
         objects: 0,
         bytes: 0,
         is_busy: false,
-    }))
-}
-
-/// Answers for both the account's cell and the standby's cell.
-fn refuse_imports(call: &Call) -> Bytes {
-    if let Call::Import { .. } = call {
-        call::encode(&Err::<(), _>(Failure::Permanent(NO_RAW_SPACE.into())))
-    } else if let Call::ExportProven { .. } = call {
-        let exported = Exported { page: Some("rows".into()), position: Bytes::new(), is_last: true, is_busy: false };
-        call::encode(&Ok::<_, Failure>((exported, None::<Proof>)))
-    } else if let Call::Order(Order::Prepare { began, .. }, _) = call {
-        status(Presence::Copy { began: *began })
-    } else if let Call::Pin { .. } = call {
-        call::encode(&Ok::<_, Failure>(()))
-    } else {
-        assert!(matches!(call, Call::Status), "{call:?}");
-        status(Presence::Serving { epoch: Epoch(1) })
     }
 }
 
-#[tokio::test]
-async fn a_standby_is_kept_when_its_cell_lacks_raw_space() {
+fn proof(rows: u64) -> Proof {
+    let digest = |rows| Digest { rows, sum: [0; 4] };
+    Proof { presence: COPY, account: digest(1), buckets: BTreeMap::from([("b".into(), digest(rows))]) }
+}
+
+fn exported(page: Option<Bytes>) -> Bytes {
+    ok((Exported { page, position: Bytes::new(), is_last: true, is_busy: false }, Some(proof(1))))
+}
+
+/// Answers for both cells of a standby that is in sync.
+fn in_sync(call: &Call) -> Bytes {
+    if let Call::ExportProven { .. } = call {
+        exported(None)
+    } else if let Call::Pin { .. } = call {
+        ok(())
+    } else if let Call::Canary(chunk) = call {
+        ok(chunk)
+    } else if *call == Call::Sum {
+        ok(true)
+    } else if *call == Call::Prove {
+        ok(proof(1))
+    } else if matches!(call, Call::Status | Call::Order(..) | Call::BeginSeries { .. }) {
+        ok(status(COPY, 0))
+    } else {
+        refusal("unexpected call")
+    }
+}
+
+/// An account with a standby in the phase `Following`.
+async fn with_standby(script: fn(&Call) -> Bytes) -> (World, AccountId, CellId) {
     let world = World::start().await;
     let body = json!({ "name": "a", "email": "a@example.com" });
     let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
     let account: AccountId = serde_json::from_value(created["account_id"].clone()).expect("an id");
     world.add_cell("c2", "eu-west", 100).await;
-    world.cell.lock().transfers = Some(refuse_imports);
+    HAS_SEEN.set(false);
+    world.cell.lock().transfers = Some(script);
     let (cell, none): (CellId, _) = ("c2".parse().expect("a label"), Figures::default());
     world.propose(StandbyCommand::AddStandby { account, cell: cell.clone(), seen: none, holds: none }).await;
-    let (cx, inspections) = (&world.cx, Semaphore::new(1));
-    let prover = Prover::new(cx, &inspections);
-    let mut keeper =
-        Keeper { cx, account, cell: &cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
-    let seen = || look(cx, account, &cell).expect("readable").expect("a standby");
-    keeper.note(&seen(), Phase::Following, None, None).await.expect("accepted");
+    let (seen, to) = ((Epoch(1), Phase::Clearing), Phase::Following);
+    world
+        .propose(StandbyCommand::NoteStandby { account, cell: cell.clone(), seen, to, in_sync: None, trouble: None })
+        .await;
+    (world, account, cell)
+}
 
-    let stepped = keeper.step(&seen()).await.expect("both cells are known");
+/// Takes one step, which must not begin a rebuild. Returns whether the standby is in sync afterwards.
+async fn step(script: fn(&Call) -> Bytes) -> Result<bool, Failure> {
+    let (world, account, cell) = with_standby(script).await;
+    let (cx, inspections, comparisons) = (&world.cx, Semaphore::new(1), &Comparisons::default());
+    let prover = Prover::new(cx, &inspections);
+    let mut keeper = Keeper { cx, account, cell: &cell, prover, comparisons, following: None, is_pinned: false };
+    let seen = || look(cx, account, &cell).expect("readable").expect("a standby");
+    let stepped = keeper.step(&seen()).boxed().await.expect("both cells are known");
     assert_eq!(seen().record.phase(), Some(Phase::Following));
-    assert_eq!(stepped, Err(Failure::Transient(NO_RAW_SPACE.into()).of(&cell)));
+    stepped.map(|()| super::in_sync(&seen()).is_some())
+}
+
+#[tokio::test]
+async fn a_standby_is_kept_when_its_cell_lacks_raw_space() {
+    let script = |call: &Call| {
+        if let Call::ImportPages(_) = call {
+            refusal(NO_RAW_SPACE)
+        } else if let Call::ExportProven { .. } = call {
+            exported(Some("rows".into()))
+        } else {
+            in_sync(call)
+        }
+    };
+    assert_eq!(step(script).await, Err(Failure::Transient(format!("cell c2: {NO_RAW_SPACE}"))));
+}
+
+#[tokio::test]
+async fn a_job_works_only_in_its_own_series() {
+    assert_eq!(step(in_sync).await, Ok(true));
+    let script = |call: &Call| if *call == Call::Status { ok(status(COPY, 1 << 40)) } else { in_sync(call) };
+    assert_eq!(step(script).await, Err(Failure::Transient("cell c2: another job has taken over the copy".into())));
+}
+
+#[tokio::test]
+async fn a_trimmed_feed_is_not_a_permanent_failure_if_another_worker_has_advanced_the_copy() {
+    let script = |call: &Call| {
+        if let Call::ExportProven { .. } = call {
+            HAS_SEEN.set(true);
+            refusal("too far behind")
+        } else if HAS_SEEN.get() {
+            ok(status(COPY, 1))
+        } else {
+            in_sync(call)
+        }
+    };
+    assert_eq!(step(script).await, Err(Failure::Transient("cell c1: too far behind".into())));
+}
+
+#[tokio::test]
+async fn different_digests_end_the_job_and_the_leader_rejects_them() {
+    let (world, account, cell) =
+        with_standby(|call| if *call == Call::Prove { ok(proof(2)) } else { in_sync(call) }).await;
+    let (task, home) =
+        (UpdateStandby { series: Series::of(Epoch(1), &status(COPY, 0)) }, "c1".parse().expect("a label"));
+    let update = jobs::to_copy(&world.cx, account, (&home, &cell), Epoch(1), task).next().await;
+    let Ok(Update::Done(report)) = update else { panic!("a later report could replace {update:?}") };
+    let clock = &world.cx.env.clock;
+    assert_eq!(
+        following::evaluate(report, clock.now(), clock).err(),
+        proof(1).difference(&proof(2)).map(Failure::Permanent)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_report_does_not_make_a_standby_look_fresh() {
+    let (clock, minute) = (Clock::system(), Duration::from_secs(60));
+    let created = clock.now();
+    tokio::time::advance(10 * minute).await;
+    let report = StandbyReport::Digests { digests: Digests::new(&proof(1), &proof(1)), position: 7, after: minute };
+    let before = clock.wall();
+    let in_sync = following::evaluate(report, created, &clock).expect("equal").expect("compared");
+    assert!((before..=clock.wall()).contains(&in_sync.at.plus(9 * minute)), "{in_sync:?}");
+}
+
+#[tokio::test]
+async fn a_failover_stops_imports_before_it_lists_the_buckets_and_keys() {
+    let script = |call: &Call| {
+        HAS_SEEN.set(HAS_SEEN.get() || *call == Call::BeginSeries { began: Epoch(1) });
+        if *call == Call::Holdings && HAS_SEEN.get() { refusal("listed after the stop") } else { in_sync(call) }
+    };
+    let (world, account, cell) = with_standby(script).await;
+    world.propose(StandbyCommand::FailOver { account, to: cell.clone() }).await;
+    let record = read::moves::running(&world.cx.directory.local_view(), account).expect("readable").expect("running");
+    let target = world.cx.cells.link(&cell, account).await.expect("known").expect("running");
+    let activated = failovers::activate(&world.cx, &target, &record).boxed().await;
+    assert_eq!(activated, Err(Failure::Permanent("cell c2: listed after the stop".into())));
+}
+
+#[tokio::test]
+async fn a_copy_is_due_only_when_its_record_changes_or_its_future_ends() {
+    let (world, account, cell) = with_standby(in_sync).await;
+    let due = |copies: &mut DueCopies, is_running| copies.take(&world.cx, |_| is_running).expect("readable").len();
+    let copies = &mut DueCopies::default();
+    assert_eq!([due(copies, false), due(copies, false)], [1, 0]);
+    copies.run((account, cell.clone()), async {}).await;
+    assert_eq!([due(copies, true), due(copies, false), due(copies, false)], [0, 1, 0]);
+    world.propose(StandbyCommand::RemoveStandby { account, cell }).await;
+    assert_eq!(due(copies, false), 1);
 }
