@@ -3,7 +3,13 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, read},
+    directory::{
+        DirectoryError,
+        changes::{Cached, Tracker},
+        format, keys,
+        read::{self, moves::CopyId},
+        record::moves::CopyRecord,
+    },
     limits::{
         DRAIN_LOOK, DRAIN_RETRY, DRAIN_SCAN, DRAIN_SCAN_PAUSE, MOVES_FORGOTTEN_AT_ONCE, MOVES_REMEMBERED,
         MOVES_UPKEEP_EVERY,
@@ -20,6 +26,10 @@ use bulkhead_moves::Step;
 /// Moves the accounts of a cell away, a few at a time, until the drain has ended. One that cannot move is tried again later, and holds up no other.
 pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> {
     let mut after = None;
+    let mut kept = Cached::new(Tracker::new(keys::META, keys::COPIES), read::moves::copy_id, |value| {
+        let record: CopyRecord = format::decode(value)?;
+        Ok((record.trouble.is_none() && record.standby.is_none()).then_some(()))
+    });
     loop {
         let (is_over, batch) = {
             let view = cx.directory.local_view();
@@ -37,7 +47,7 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
         }
         after = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_SCAN);
         for (account, _) in batch.iter().filter(|(_, record)| record.cell == *cell) {
-            while is_crowded(cx, cell)? {
+            while is_crowded(cx, cell, &mut kept)? {
                 tokio::time::sleep(DRAIN_LOOK).await;
             }
             if is_due(cx, cell, *account)? {
@@ -49,15 +59,11 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
 }
 
 /// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
-fn is_crowded(cx: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
+fn is_crowded(cx: &Context, cell: &CellId, kept: &mut Cached<CopyId, ()>) -> Result<bool, DirectoryError> {
     let view = cx.directory.local_view();
     let moves = crate::transfers::moves::read::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
-    let copies = read::moves::all_copies(&view)?;
-    let inspected = copies
-        .iter()
-        .filter(|((_, of), record)| of == cell && record.trouble.is_none() && record.standby.is_none())
-        .count();
+    let inspected = kept.get(&cx.directory)?.keys().filter(|(_, of)| of == cell).count();
     Ok(leaving >= cx.moves.at_once || inspected >= 4 * cx.moves.at_once)
 }
 

@@ -3,9 +3,10 @@
 use crate::{
     directory::{
         command::Outcome,
-        read,
-        record::moves::{CopyState, Phase},
+        format, keys, read,
+        record::moves::{CopyRecord, CopyState, Phase},
     },
+    limits::standbys::STANDBYS_MAX_V11,
     machine::tests::{Fleet, account, cell},
     transfers::{
         moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home},
@@ -17,6 +18,7 @@ use bulkhead_model::{
     api::control_plane::{Figures, InSync},
 };
 use bulkhead_moves::Event;
+use bulkhead_replica::Mutation;
 
 fn phase(fleet: &Fleet, name: &str) -> Option<Phase> {
     read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable")?.phase()
@@ -139,4 +141,17 @@ fn a_late_batch_of_comparisons_changes_nothing() {
     assert_eq!([compared(fleet, 1, 5), compared(fleet, 1, 4), compared(fleet, 2, 6)], [Some(5); 3]);
     note(fleet, "c2", (1, Phase::Following), Phase::Clearing);
     assert_eq!((compared(fleet, 1, 7), phase(fleet, "c2")), (None, Some(Phase::Clearing)));
+}
+
+#[test]
+fn only_the_older_command_has_the_older_limit() {
+    let (mut fleet, none) = (fleet(), Figures::default());
+    let value = format::encode(&CopyRecord::of_standby(Epoch(1), Phase::Following, None));
+    let put = |n| Mutation::Put { family: keys::META, key: keys::copy(account(n), &cell("c3")), value: value.clone() };
+    fleet.store.write((10..).take(STANDBYS_MAX_V11).map(put).collect::<Vec<_>>());
+    let older =
+        fleet.apply(StandbyCommand::AddStandby { account: account(1), cell: cell("c2"), seen: none, holds: none });
+    assert!(older.is_err_and(|refusal| refusal.to_string().contains("limit of 4096 standbys")));
+    fleet.ok(StandbyCommand::AddCheckedStandby { account: account(1), cell: cell("c2"), seen: none, holds: none });
+    assert_eq!(phase(&fleet, "c2"), Some(Phase::Clearing));
 }
