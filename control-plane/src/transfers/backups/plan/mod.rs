@@ -30,10 +30,10 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     let (archive, known) = (archive(cx).await?, check(cx, id, &what).await?);
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(cx, id).await?;
-    let (mut stored, damage) = archive.survey(id).await?;
-    let newest = stored.points.iter().map(|point| point.at).max();
-    let missing = last.filter(|last| newest.is_none_or(|newest| newest < *last));
-    let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last)));
+    let (stored, damage) = archive.survey(id).await?;
+    let missing =
+        last.filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
+    let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last.at)));
     // An older backup must not be taken in the place of one that cannot be read.
     if at.is_none()
         && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
@@ -43,14 +43,13 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
             "{why}; run `bulkhead backup list {id}` and select another backup with --at"
         )));
     }
-    stored.points.retain(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
     let none = || {
         Failure::not_found(format!(
             "{} has no matching backup of account {id}; see `bulkhead backup list {id}`",
             archive.target.to
         ))
     };
-    let point = stored.points.into_iter().max_by_key(|point| point.at).ok_or_else(none)?;
+    let point = latest(stored.points, at).ok_or_else(none)?;
     let copy = match &mut what {
         Restored::Objects { .. } => None,
         Restored::Account { to } | Restored::Drill { to } => {
@@ -73,11 +72,18 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     Ok(propose(cx, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
 }
 
-/// The time of the last backup that this fleet has written to its present target.
-async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<Timestamp>, Failure> {
+/// The latest backup up to `at`. The order of chains counts, not that of dates: after a failover, an unreachable worker may complete a backup of the
+/// deposed cell later than the first backup of the new cell.
+fn latest(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
+    let early_enough = points.into_iter().filter(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
+    early_enough.max_by_key(|point| (point.chain.clone(), point.index))
+}
+
+/// The last backup that this fleet has written to its present target.
+async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, Failure> {
     let view = cx.directory.view().await?;
     let (since, record) = (read::backups::plan(&view)?.since, super::read::backup(&view, id)?);
-    Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
+    Ok(record.and_then(|record| record.backup.last).filter(|last| last.at >= since))
 }
 
 /// The account, if the restore needs it to exist.
@@ -197,4 +203,19 @@ pub async fn start(cx: &Context, accounts: &[AccountId]) -> Result<(), Directory
 
 pub async fn propose(cx: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
     cx.directory.propose(command).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_backup_in_a_replaced_chain_is_not_the_latest() {
+        let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, index, at)| {
+            let (at, cell) = (Timestamp(at), "c1".parse().expect("a label"));
+            BackupPoint { at, chain: chain.into(), index, cell, objects: 0, bytes: 0, written: 0 }
+        });
+        assert_eq!(latest(points.to_vec(), None).as_ref(), points.last());
+        assert_eq!(latest(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());
+    }
 }
