@@ -165,6 +165,8 @@ def is_mover_dead():
 
 def through_crashes(point, begin, is_done):
     """Has the control plane abort after each step at this fail point, until the work is done. Returns the number of crashes."""
+    # Without a worker process, the control plane takes every step itself.
+    command("node", "stop", "worker-1")
     restart_mover(f"{point}:1")
     until("the work has begun", lambda: begin() or is_mover_dead())
     crashes = 0
@@ -175,6 +177,7 @@ def through_crashes(point, begin, is_done):
         restart_mover(f"{point}:{crashes + 1}")
     restart_mover()
     until("the control plane is back", lambda: attempt("account", "list") is not None)
+    command("node", "start", "--wait=0", "worker-1")
     return crashes
 
 

@@ -12,7 +12,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
 import boto3
 from botocore.config import Config
@@ -241,6 +242,17 @@ def supervisor(name, config):
     command("node", "start", name)
 
 
+def status_for_worker(path, body=None):
+    """The status of an API call with the workers' token."""
+    api = tomllib.loads(Path(DATA, "control-plane.toml").read_text())["api"]
+    headers = {"Authorization": f"Bearer {Path(DATA, 'worker.token').read_text().strip()}", "Content-Type": "application/json"}
+    try:
+        with urlopen(Request(f"http://{api}{path}", body and json.dumps(body).encode(), headers)) as answer:
+            return answer.status
+    except HTTPError as error:
+        return error.code
+
+
 def supervised():
     """The fleet has the cell t1 of Terraform, beside two of this machine."""
     for cell in ["c1", "c2"]:
@@ -258,6 +270,8 @@ def supervised():
         another_build(1) as programs,
     ):
         until("all six servers report", lambda: counts() == {OWN: 6})
+        equal(status_for_worker("/v1/servers/report", {"server": {"node": {"cell": "t1", "node": 2}}, "builds": []}), 403)
+        equal(status_for_worker("/v1/cells"), 401)
         with tenants():
             command("rollout", "start", "--build", programs, "--bake-seconds", "0", "--requests", "10")
             equal(counts(), {named(1): 6})

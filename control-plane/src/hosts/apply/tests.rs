@@ -5,7 +5,7 @@ use crate::{
         command::hosts::HostCommand,
         record::{
             Cell,
-            hosts::{DesiredState, HostRecord, Machine, NodeRef, Placed, Roles, Turn},
+            hosts::{DesiredState, HostRecord, Machine, NodeRef, Placed, Roles, Turn, WorkerRole},
         },
     },
     hosts::rules::fit,
@@ -230,4 +230,16 @@ fn only_the_command_of_format_12_enrols_more_than_512_hosts() {
         }
         fleet.host(HostCommand::EnrolHostV12 { invitation, name, record }).expect("enrolled");
     }
+}
+
+#[test]
+fn the_worker_role_keeps_its_encoding() {
+    let role = WorkerRole { region: Some("r".into()) };
+    assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
+    let (digest, worker) = ("d".into(), Some(role));
+    let invite = HostCommand::InviteHostV12 { digest, az: az(1), roles: Roles::default(), seconds: 9, worker };
+    assert_eq!(
+        hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
+        "05016404617a2d6100000901010172"
+    );
 }
