@@ -13,6 +13,7 @@ use crate::{
     undo::UndoCopier,
 };
 use bulkhead_model::Epoch;
+use bulkhead_service::fail_point::FailPoint;
 use futures::future::try_join;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -173,6 +174,7 @@ impl Copier<'_> {
                 next_round = pace.clock.now() + interval;
             }
         }
+        FailPoint::WorkerCutover.pass();
         self.catch_up(&pace).await
     }
 

@@ -7,7 +7,10 @@ use crate::{
     ticket::{PEER_HEADER, PublicKey, Ticket},
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::cell::UndoLog};
-use bulkhead_service::client::{Client, Endpoints, full};
+use bulkhead_service::{
+    client::{Client, Endpoints, full},
+    fail_point::FailPoint,
+};
 use futures::future::join_all;
 use http::{HeaderValue, Method, StatusCode, header::AUTHORIZATION};
 use parking_lot::Mutex;
@@ -156,6 +159,9 @@ impl Link {
             }
             let answer = self.client.call(request, patience, MESSAGE_BYTES_MAX).await;
             let answer = answer.map_err(|error| Failure::Transient(error.to_string()))?;
+            if self.ticket.is_some() && !matches!(call, Call::Status) {
+                FailPoint::WorkerCall.pass();
+            }
             match answer.status() {
                 StatusCode::OK => call::decode::<Result<A, Failure>>(answer.body())?,
                 StatusCode::NOT_FOUND => {

@@ -50,6 +50,10 @@ pub enum FailPoint {
     MoveFenced,
     /// A step of a backup or of a restore from one was taken, and the next one was not.
     BackupStep,
+    /// A cell has answered a transfer worker's call, other than one for its status.
+    WorkerCall,
+    /// A transfer worker has seen the fence of a move, and has not copied the last changes.
+    WorkerCutover,
 }
 
 /// Why a process does not start.
@@ -70,7 +74,7 @@ struct Armed {
 }
 
 impl FailPoint {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 19] = [
         Self::LogAppended,
         Self::LogSynced,
         Self::LogPurged,
@@ -88,6 +92,8 @@ impl FailPoint {
         Self::MoveStep,
         Self::MoveFenced,
         Self::BackupStep,
+        Self::WorkerCall,
+        Self::WorkerCutover,
     ];
 
     /// The name in the variable.
@@ -110,6 +116,8 @@ impl FailPoint {
             Self::MoveStep => "move-step",
             Self::MoveFenced => "move-fenced",
             Self::BackupStep => "backup-step",
+            Self::WorkerCall => "worker-call",
+            Self::WorkerCutover => "worker-cutover",
         }
     }
 
