@@ -6,6 +6,8 @@ mod config;
 mod jobs;
 pub mod program;
 mod tasks;
+#[cfg(test)]
+mod tests;
 
 pub use config::Config;
 

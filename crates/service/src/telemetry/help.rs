@@ -153,11 +153,14 @@ const HELP: &[(&str, &str)] = &[
     ("slo_allowed_ratio", "Share of a cell's requests that may fail, or be slow."),
     ("slo_budget_left_ratio", "Remaining fraction of a cell's 28-day error budget; negative if exceeded."),
     ("tls_certificate_remaining_seconds", "Time until a certificate expires; negative afterwards."),
+    ("transfer_jobs_total", "Transfer jobs started, by kind and by whether a worker process or the leader runs them."),
     (
         "usage_uncounted_requests_total",
         "Requests left out of accounts' usage because the node had no room to count them.",
     ),
     ("webhook_attempts_total", "Attempts to deliver a message to a webhook, by outcome."),
+    ("worker_connected", "1 while the worker can reach the control plane's leader."),
+    ("worker_jobs", "Jobs running on the worker, by kind."),
 ];
 
 /// The help text of a metric by its whole name.
