@@ -5,6 +5,9 @@ import json
 import socket
 import time
 import tomllib
+import urllib.error
+import urllib.request
+from pathlib import Path
 
 from cell_endpoints import Node, keys_of, tenants
 from cryptography import x509
@@ -32,6 +35,31 @@ def enable_logging(fleet, account):
         return job["state"] == "waiting" and job["last_step"] > enabled + 2000
 
     wait("all nodes to log the bucket", lambda: all(map(has_noticed, fleet.json("cell", "jobs", account.cell()))))
+
+
+def summarised(node, listener, path, token):
+    """The body of a summary, or the status of the refusal."""
+    secret = Path(node.fleet.data, "cells", node.cell, f"{token}.token").read_text().strip()
+    url = f"http://{node.addresses[listener]}{path}"
+    try:
+        with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": f"Bearer {secret}"})) as body:
+            return json.load(body)
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+def test_one_node_summarises_its_running_peers(fleet):
+    node = Node(fleet, "c1", 1)
+
+    def nodes():
+        return sorted(one["status"]["node"] for one in summarised(node, "admin", "/admin/v1/summary", "admin")["nodes"])
+
+    assert summarised(node, "admin", "/admin/v1/summary", "peer") == 401
+    assert summarised(node, "peer", "/summary", "admin") == 401
+    wait("a summary of all nodes", lambda: nodes() == [1, 2, 3])
+    fleet.run("node", "stop", "c1-3")
+    wait("a summary without the stopped node", lambda: nodes() == [1, 2])
+    wait("the stopped node to be reported", lambda: is_reported(fleet, "node-down", "c1-3"))
 
 
 def test_direct_and_relayed_requests_are_counted_once(fleet):
