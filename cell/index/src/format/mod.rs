@@ -228,7 +228,7 @@ impl Record for UndoLog {
 
 records! {
     V14;
-    LogPosition => "the position of a copied undo log";
+    LogPosition => "the position of a copied undo log",
     PrivateKey => "the cell's private key";
 }
 
