@@ -189,7 +189,9 @@ impl Supervisor {
                 self.count("built-in");
                 let mut links = Vec::new();
                 for Access { cell, account, peer, .. } in &self.accesses {
-                    let link = self.dispatcher.cells.paired_link(cell, *account, peer.as_ref()).await;
+                    // A cell may finish its upgrade during this loop, and both sides must use the same key.
+                    let peer = peer.as_ref().filter(|_| matches!(place, Place::BuiltIn));
+                    let link = self.dispatcher.cells.paired_link(cell, *account, peer).await;
                     links.push(link.map_err(transient)?);
                 }
                 let reporter: Reporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
