@@ -9,6 +9,7 @@ use crate::{
     },
 };
 use bulkhead_model::CellId;
+use std::collections::BTreeMap;
 
 /// Lists the processes in a rollout. The caller fills in their readiness and leadership.
 ///
@@ -20,10 +21,11 @@ pub fn processes(
     build: &str,
 ) -> Result<Vec<Process>, ProvisionError> {
     let mut all = programs.processes(build)?;
+    let cells: BTreeMap<_, _> = cells.iter().map(|(id, cell)| (id, cell)).collect();
     all.retain(|process| match &process.group {
-        Group::Cell(id) => cells.iter().any(|(known, cell)| {
-            known == id && rules::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
-        }),
+        Group::Cell(id) => cells
+            .get(id)
+            .is_some_and(|cell| rules::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)),
         Group::Routers | Group::ControlPlane | Group::Workers => true,
     });
     Ok(all)

@@ -234,8 +234,9 @@ fn with_upgraded_cells(
     cells: &[(CellId, Cell)],
     look: impl Fn(&CellId, &Cell) -> CellHealth,
 ) -> Verdict {
+    let reached = rules::order_reached(rollout);
     let has_build = |(id, cell): &&(CellId, Cell)| {
-        rules::takes_part(cell) && cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)))
+        rules::takes_part(cell) && cell.nodes.iter().all(|node| reached.contains_key(node_name(id, node.node).as_str()))
     };
     let looks: Vec<_> = cells.iter().filter(has_build).map(|(id, cell)| (id, look(id, cell))).collect();
     // The readiness of each node is judged separately.

@@ -28,7 +28,10 @@ use bulkhead_model::{
     api::control_plane::CellState,
     text::{bytes, duration},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Facts<'a> {
@@ -122,7 +125,16 @@ fn change(rollout: BuildRollout, step: String) -> Next {
     Next::Change(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
 }
 
+/// The position of each process in [`BuildRollout::reached`].
+pub fn order_reached(rollout: &BuildRollout) -> BTreeMap<&str, usize> {
+    rollout.reached.iter().map(|reached| reached.process.as_str()).zip(0..).collect()
+}
+
 impl Facts<'_> {
+    fn by_name(&self) -> BTreeMap<&String, &Process> {
+        self.processes.iter().map(|process| (&process.name, process)).collect()
+    }
+
     fn process(&self, name: &str) -> Option<&Process> {
         self.processes.iter().find(|process| process.name == name)
     }
@@ -154,17 +166,25 @@ impl Facts<'_> {
 
 /// A crash or a leak, which stops a rollout without statistics.
 fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
+    // Only nodes of a cell have the same work and the same caches.
+    let mut old = BTreeMap::<&CellId, Vec<&Process>>::new();
+    for process in facts.processes.iter().filter(|process| process.is_ready && !process.runs(&rollout.build)) {
+        if let Group::Cell(cell) = &process.group {
+            old.entry(cell).or_default().push(process);
+        }
+    }
+    let processes = facts.by_name();
     rollout.reached.iter().find_map(|Reached { process: name, instance }| {
-        let process = facts.process(name).filter(|process| !process.is_excused)?;
+        let process = processes.get(name).filter(|process| !process.is_excused)?;
         let (first, now) =
             (instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?, process.running.as_ref());
         let Some(now) = now.filter(|now| now.instance == *first || now.instance.boot != first.boot) else {
             return Some(format!("{name} has crashed"));
         };
-        let old = facts.peers(process).filter(|peer| peer.is_ready && !peer.runs(&rollout.build));
+        let Group::Cell(cell) = &process.group else { return None };
+        let old = old.get(cell)?.iter().filter(|peer| peer.name != *name);
         let largest = old.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
-        // Only nodes of a cell have the same work and the same caches.
-        let leaks = matches!(process.group, Group::Cell(_)) && now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
+        let leaks = now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
         let (new, old) = (bytes(now.memory_bytes), bytes(largest));
         leaks.then(|| format!("{name} uses {new} of memory, while nodes with the old build use at most {old}"))
     })
@@ -172,9 +192,10 @@ fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
 
 /// Records the instances that run the build, so that the next leader notices a crash too.
 fn observe(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
+    let processes = facts.by_name();
     let seen = |reached: &Reached| {
         let process =
-            facts.process(&reached.process).filter(|process| !process.is_excused && process.runs(&rollout.build));
+            processes.get(&reached.process).filter(|process| !process.is_excused && process.runs(&rollout.build));
         Reached { instance: process.and_then(|process| Some(process.running.clone()?.instance)), ..reached.clone() }
     };
     let reached: Vec<_> = rollout.reached.iter().map(seen).collect();
@@ -231,7 +252,9 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     }
     // After the last wave come the workers, and the processes that have joined the fleet meanwhile.
     let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
-    let left = members().filter(|process| !process.runs(&rollout.build) && !rollout.has_reached(&process.name));
+    let reached = order_reached(rollout);
+    let left =
+        members().filter(|process| !process.runs(&rollout.build) && !reached.contains_key(process.name.as_str()));
     // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
     let group = left.clone().next().map(|process| &process.group);
     let left = left.filter(|process| Some(&process.group) == group);
@@ -308,13 +331,16 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
     {
         return Next::Remove(id.clone());
     }
+    let order = order_reached(rollout);
+    let place = |process: &Process| order.get(process.name.as_str()).copied();
     let has_it = |process: &&Process| {
-        let is_newer = process.runs(&rollout.build)
-            && !process.is_excused
-            && rollout.build_of(&process.name, None) != rollout.build;
-        rollout.has_reached(&process.name) || (is_newer && !rollout.restarts(&process.name))
+        let is_newer = || {
+            process.runs(&rollout.build)
+                && !process.is_excused
+                && rollout.build_of(&process.name, None) != rollout.build
+        };
+        place(process).is_some() || (is_newer() && !rollout.restarts(&process.name))
     };
-    let place = |process: &Process| rollout.reached.iter().position(|reached| reached.process == process.name);
     let next = facts.processes.iter().filter(has_it).max_by_key(|one| (!one.is_ready, !one.is_whole, place(one)));
     let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_reached(&restart.process));
     if let Some(process) = restarting.and_then(|restart| facts.process(&restart.process)) {
