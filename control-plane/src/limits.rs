@@ -267,8 +267,8 @@ pub const CERTIFICATES_REPORTED_MAX: usize = 100;
 /// How long a cell's summary may take before its nodes are asked directly.
 pub const SUMMARY_TIMEOUT: Duration = Duration::from_secs(1);
 const _: () = assert!(
-    USAGE_INTERVAL.as_secs() + SUMMARY_TIMEOUT.as_secs() + CELL_CALL_DEADLINE.as_secs() < 10,
-    "a hung node is reported within ten seconds"
+    SUMMARY_TIMEOUT.as_secs() + 2 * CELL_CALL_DEADLINE.as_secs() < 10,
+    "a hung node is reported within ten seconds, even while another node of its cell hangs"
 );
 /// Age after which the state of a cell's nodes is unknown. Longer than two observations of a hung cell.
 pub const REPORT_FRESH: Duration = Duration::from_secs(15);

@@ -342,7 +342,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Audit(audit) => audit.run(&settings.connect()?, arguments.json).await,
         Command::Health => health::show(&settings.connect()?).await,
         Command::Slo { account } => slo::show(&settings.connect()?, account).await,
-        Command::Usage(usage) => usage.run(&settings.connect()?).await,
+        Command::Usage(usage) => usage.run(&settings.connect()?, arguments.json).await,
         Command::Setting(command) => command.run(&settings.connect()?).await,
         Command::Worker(command) => command.run(&settings.connect()?).await,
         Command::Token(command) => command.run(&settings.connect()?).await,

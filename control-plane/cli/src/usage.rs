@@ -100,7 +100,7 @@ struct Row<'a> {
 }
 
 impl Usage {
-    pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+    pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         let by = match self.by {
             Some(Period::Hour) => By::Hour,
             Some(Period::Day) => By::Day,
@@ -112,10 +112,14 @@ impl Usage {
             Some(account) => api.call(monitoring::ACCOUNT_USAGE.of(account).with_all(&query)).await?,
             None => of_all(api, self.cell.as_ref(), &query).await?,
         };
+        // Each form takes long for many accounts, so only the requested one is built.
+        if json {
+            return Ok(Output::new(String::new(), &report));
+        }
         let mut rows = self.rows(&report);
         rows.retain(|row| !row.used.is_empty());
         let text = if self.csv { csv(&rows) } else { people(&rows, &report, self.buckets) };
-        Ok(Output::new(text, &report))
+        Ok(Output::printed().and(&text))
     }
 
     fn rows<'a>(&self, report: &'a UsageReport) -> Vec<Row<'a>> {

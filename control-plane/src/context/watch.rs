@@ -256,14 +256,15 @@ impl Watch {
         let asked: Vec<_> = cell.nodes.iter().map(|node| node.node).zip(&asked).collect();
         let loads = load.iter().flat_map(|load| &load.nodes);
         let counted = loads.filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
-        self.note(id, &asked, counted, asked_at);
+        self.note(id, &asked, counted, asked_at, Duration::ZERO);
     }
 
     /// Updates the usage and the outage of a cell from a report.
     pub fn note_report(&self, id: &CellId, report: &CellReport) {
         let asked: Vec<_> = report.nodes.iter().map(|one| (one.node, &one.status)).collect();
         let counted = report.nodes.iter().filter_map(|one| Some((one.node, one.load.as_ref()?.into()))).collect();
-        self.note(id, &asked, counted, report.asked);
+        // At startup, the health check and the observer may both report within a moment, which gives no rate.
+        self.note(id, &asked, counted, report.asked, RATE_LEAST);
     }
 
     fn note(
@@ -272,6 +273,7 @@ impl Watch {
         asked: &[(NodeId, &Result<NodeStatus, CellError>)],
         counted: HashMap<NodeId, Counted>,
         asked_at: Instant,
+        again_after: Duration,
     ) {
         // Without a token no node was asked.
         if !asked.iter().any(|(_, one)| matches!(one, Err(CellError::Token(_) | CellError::Directory(_)))) {
@@ -299,7 +301,7 @@ impl Watch {
             statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
         let ready = statuses.iter().filter(|status| status.ready).count() as u64;
         let (build, whole) = (one_build(&builds), statuses.len() == asked.len());
-        let again = before.is_some();
+        let again = before.is_some_and(|before| before.again || now >= before.at + again_after);
         let reserved_unused = usage.reserved_unused;
         let seen = Observed {
             at: now,

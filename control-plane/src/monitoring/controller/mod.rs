@@ -13,7 +13,7 @@ use super::{
 use crate::{
     context::{Context, workers::Workers},
     directory::DirectoryError,
-    limits::{HEALTH_INTERVAL, RECONCILE_INTERVAL, STAGGER_MAX, USAGE_INTERVAL},
+    limits::{HEALTH_INTERVAL, POLL_PAUSE, RECONCILE_INTERVAL, STAGGER_MAX, USAGE_INTERVAL},
 };
 use bulkhead_model::{
     CellId,
@@ -82,8 +82,9 @@ async fn keep_observing(cx: Context, id: CellId, delay: Duration) -> Result<(), 
     cx.env.clock.pause(delay).await;
     for turn in 0.. {
         let Some(record) = cx.directory.local_cell(&id)?.filter(cells::is_observed) else { break };
+        let next = cx.env.clock.now() + USAGE_INTERVAL;
         cells::observe(&cx, &id, &record, turn).await;
-        cx.env.clock.pause(USAGE_INTERVAL).await;
+        cx.env.clock.pause(next.saturating_duration_since(cx.env.clock.now()).max(POLL_PAUSE)).await;
     }
     Ok(())
 }
