@@ -142,6 +142,10 @@ impl Moves {
         if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
+        self.dispatch(account, call).await
+    }
+
+    async fn dispatch(&self, account: AccountId, call: Call) -> Bytes {
         let hold = |epoch, ways| self.cell.streamed.hold((account, epoch), ways, &self.cell.env.clock);
         match call {
             Call::Status => encode(self.status(account).await),

@@ -82,6 +82,22 @@ fn has_object_of_format_14(command: &Command) -> bool {
     matches!(version, Received::Replica { object, .. } | Received::Restored { object, .. } if object.first() == Some(&V14))
 }
 
+fn of_move(command: &MoveCommand) -> u8 {
+    match command {
+        // The rows of a page are in the formats of the cell that they come from.
+        MoveCommand::Import { page, .. } => page.formats().fold(V11, u8::max),
+        MoveCommand::ImportShared { page, .. } | MoveCommand::ImportOnto { page, .. } => {
+            page.formats().fold(V14, u8::max)
+        }
+        MoveCommand::Order { .. } | MoveCommand::Follow { .. } | MoveCommand::Sweep => V11,
+        MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. } => V13,
+        MoveCommand::ProvenOrder { .. }
+        | MoveCommand::ProvenForget { .. }
+        | MoveCommand::BeginSeries { .. }
+        | MoveCommand::CreatePrivateKey(_) => V14,
+    }
+}
+
 /// The fields of an [`Envelope`] in front of the command.
 type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
@@ -108,7 +124,6 @@ impl Record for Envelope {
             Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::Transition { .. } => V14,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_)
-            | Command::Move(MoveCommand::CreatePrivateKey(_))
             | Command::Queue(..)
             | Command::Listen { .. }
             | Command::Share(_)
@@ -123,17 +138,8 @@ impl Record for Envelope {
                 | ReplicationCommand::OpenUnsent { .. }
                 | ReplicationCommand::MergeUnsent { .. },
             ) => V14,
-            // Its rows are in the formats of the cell that they come from.
-            Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
-            Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })
-            | Command::Replica(_) => V13,
-            Command::Move(
-                MoveCommand::ProvenOrder { .. } | MoveCommand::ProvenForget { .. } | MoveCommand::BeginSeries { .. },
-            ) => V14,
-            Command::Move(MoveCommand::ImportShared { page, .. } | MoveCommand::ImportOnto { page, .. }) => {
-                page.formats().fold(V14, u8::max)
-            }
-            Command::Move(_) => V11,
+            Command::Replica(_) => V13,
+            Command::Move(command) => of_move(command),
             Command::Undo(UndoCommand::Transfer { transfer: LogTransfer::Import { page, .. }, .. }) => {
                 page.formats().fold(V14, u8::max)
             }
