@@ -87,6 +87,7 @@ fn config(dir: &Path, node: u64) -> Config {
         certification: CertificationConfig { key_file: token("certification.key", &"7".repeat(64)), waived: false },
         headroom: HeadroomConfig::default(),
         moves: Default::default(),
+        workers: Default::default(),
         restore_days: 0,
         probe_seconds: 0,
         session_minutes: 60,
