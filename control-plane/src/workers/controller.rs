@@ -5,7 +5,7 @@ use crate::{
     directory::{
         DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::WorkerRecord,
     },
-    limits::RECONCILE_INTERVAL,
+    limits::{RECONCILE_INTERVAL, workers::UNATTENDED_AFTER},
 };
 use bulkhead_service::jobs::Job;
 use std::{collections::BTreeMap, time::Duration};
@@ -14,11 +14,12 @@ use tokio::time::Instant;
 pub struct TrackWorkers {
     cx: Context,
     leading_since: Option<Instant>,
+    last_step: Option<Instant>,
 }
 
 impl TrackWorkers {
     pub fn new(cx: Context) -> Self {
-        Self { cx, leading_since: None }
+        Self { cx, leading_since: None, last_step: None }
     }
 }
 
@@ -28,7 +29,12 @@ impl Job for TrackWorkers {
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
         let Context { directory, dispatcher, env, .. } = &self.cx;
-        let is_complete = dispatcher.connections.sweep(*self.leading_since.get_or_insert(env.clock.now()));
+        let now = env.clock.now();
+        // After this process was paused, workers need time to poll again before they count as down.
+        if self.last_step.replace(now).is_some_and(|last| now > last + UNATTENDED_AFTER) {
+            self.leading_since = None;
+        }
+        let is_complete = dispatcher.connections.sweep(*self.leading_since.get_or_insert(now));
         if directory.replica().version() < V12 {
             return Ok(RECONCILE_INTERVAL);
         }
