@@ -267,7 +267,7 @@ pub async fn record(
 }
 
 pub fn pace(cx: &Context) -> Pace {
-    Pace { clock: cx.env.clock.clone(), bytes_per_second: cx.moves.bytes_per_second }
+    Pace::new(cx.env.clock.clone(), cx.moves.bytes_per_second, &bulkhead_moves::Window::default())
 }
 
 /// Proposes a command of the control plane's own.
