@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 import time
@@ -246,8 +247,11 @@ def status_for_worker(path, body=None):
     """The status of an API call with the workers' token."""
     api = tomllib.loads(Path(DATA, "control-plane.toml").read_text())["api"]
     headers = {"Authorization": f"Bearer {Path(DATA, 'worker.token').read_text().strip()}", "Content-Type": "application/json"}
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.load_verify_locations(f"{DATA}/tls/ca.crt")
+    tls.load_cert_chain(f"{DATA}/tls/fleet.crt", f"{DATA}/tls/fleet.key")
     try:
-        with urlopen(Request(f"http://{api}{path}", body and json.dumps(body).encode(), headers)) as answer:
+        with urlopen(Request(f"https://{api}{path}", body and json.dumps(body).encode(), headers), context=tls) as answer:
             return answer.status
     except HTTPError as error:
         return error.code
