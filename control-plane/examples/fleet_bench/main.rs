@@ -80,7 +80,7 @@ impl Bench {
         });
         show("restore --from-cells", restored.await?);
         let status: Status = self.real.get("/v1/status").await?;
-        ensure!(status.accounts == accounts as u64, "{} accounts were restored", status.accounts);
+        ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
         println!("  {:<44}{} MiB", "peak memory of the restore", self.real.memory_mib("VmHWM:")?);
         self.real.start("router")?;
         self.wait(10 * TIMEOUT, async || self.real.router_version(&self.fleet).await.map(drop)).await?;
