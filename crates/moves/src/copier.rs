@@ -114,7 +114,7 @@ impl Copier<'_> {
     async fn rows(&mut self, pace: &Pace) -> Result<Transferred, Interruption> {
         let status = self.job.series.status(self.target, self.copy.take()).await?;
         let step = status.step;
-        let moved = transfer::page((self.source, self.target), self.job.series.began, status, Some(pace)).await;
+        let moved = transfer::page((self.source, self.target), self.job.series.began, status, pace).await;
         let moved = series::confirm(moved, self.target, step).await?;
         self.copy = Some(moved.status.clone());
         Ok(moved)

@@ -16,7 +16,7 @@ use bytes::Bytes;
 pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Result<bool, Interruption> {
     let (since, status) = (pace.clock.now(), series.status(copy, None).await?);
     let step = status.step;
-    let moved = transfer::page((home, copy), series.began, status, Some(pace)).await;
+    let moved = transfer::page((home, copy), series.began, status, pace).await;
     let moved = series::confirm(moved, copy, step).await?;
     if moved.is_busy && !moved.has_caught_up {
         pace.give_way(pace.clock.now() - since).await;

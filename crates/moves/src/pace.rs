@@ -178,6 +178,8 @@ impl Pace {
         while !job.flow.lock().has_room(weight) {
             job.finished.notified().await;
         }
+        // Otherwise the first job to wake up would take all the room that has become free.
+        tokio::task::yield_now().await;
         let mut permits = Vec::new();
         for budget in &route.0 {
             let permit = Arc::clone(budget).acquire_many_owned(len.clamp(SHARED_CHUNK_WEIGHT_MIN, PAIR_WINDOW_BYTES));

@@ -86,5 +86,5 @@ pub async fn deliver(source: &Link, target: &Link, replica: Bytes, pace: &Pace) 
             blob => source.chunk(blob, (index, len)).await,
         }
     };
-    transfer::relay(receipt, (Some(&source.cell), &target), Some(pace), read).await.map(drop)
+    transfer::relay(receipt, (Some(&source.cell), &target), pace, read).await.map(drop)
 }

@@ -133,7 +133,7 @@ async fn copy((deposed, home): (&Link, &Link), candidate: Candidate, pace: &Pace
                 }
             }
         };
-        transfer::relay(receipt, (Some(&deposed.cell), &home), Some(pace), read).await
+        transfer::relay(receipt, (Some(&deposed.cell), &home), pace, read).await
     };
     copied.await.map(drop).map_err(|failure: Failure| format!("{name}: {failure}"))
 }

@@ -86,7 +86,7 @@ pub async fn follow(
     };
     let (exported, proof): (Exported, Option<Proof>) = series::confirm(answer, copy, status.step).await?;
     // A copy that takes no more pages, as in a full cell, is still better than none.
-    let moved = transfer::import((home, copy), began, status, exported, Some(pace)).await;
+    let moved = transfer::import((home, copy), began, status, exported, pace).await;
     let moved = moved.map_err(|failure| Failure::Transient(failure.to_string()))?;
     let mut followed = Followed { status: moved.status, has_caught_up: moved.has_caught_up, digests: None };
     if !moved.has_caught_up {

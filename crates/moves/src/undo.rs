@@ -100,10 +100,8 @@ impl UndoCopier {
         };
         let imported = async {
             let receipt = target.call(&Call::Undo(UndoCall::Import { began, page })).await?;
-            transfer::relay(receipt, (Some(&source.cell), target), Some(pace), |blob, chunk| {
-                source.chunk(blob.id, chunk)
-            })
-            .await
+            transfer::relay(receipt, (Some(&source.cell), target), pace, |blob, chunk| source.chunk(blob.id, chunk))
+                .await
         };
         imported.await.map_err(|failure| explained(source, failure))?;
         let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;

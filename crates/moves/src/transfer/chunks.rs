@@ -14,7 +14,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 pub async fn complete<F: Future<Output = Result<Chunk, Failure>>>(
     receipt: Receipt,
     target: &Link,
-    pace: Option<&Pace>,
+    pace: &Pace,
     read: impl Fn(Blob, (u32, u32)) -> F,
 ) -> Result<Status, Failure> {
     relay(receipt, (None, target), pace, read).await
@@ -24,7 +24,7 @@ pub async fn complete<F: Future<Output = Result<Chunk, Failure>>>(
 pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
     receipt: Receipt,
     (source, target): (Option<&CellId>, &Link),
-    pace: Option<&Pace>,
+    pace: &Pace,
     read: impl Fn(Blob, (u32, u32)) -> F,
 ) -> Result<Status, Failure> {
     let (import, blobs) = match receipt {
@@ -33,9 +33,7 @@ pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
     };
     send((import, blobs), (source, target), pace, read).await?;
     let status: Status = target.call_again(&Call::Commit { import }).await?;
-    if let Some(pace) = pace {
-        pace.window.note_busy(status.is_busy);
-    }
+    pace.window.note_busy(status.is_busy);
     Ok(status)
 }
 
@@ -43,29 +41,22 @@ pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
 pub(super) async fn send<F: Future<Output = Result<Chunk, Failure>>>(
     (import, blobs): (u64, Vec<Blob>),
     (source, target): (Option<&CellId>, &Link),
-    pace: Option<&Pace>,
+    pace: &Pace,
     mut read: impl FnMut(Blob, (u32, u32)) -> F,
 ) -> Result<(), Failure> {
-    let at_once = pace.is_none().then(|| Blob::at_once(&blobs));
-    let paced = &pace.map(|pace| (pace, pace.window.route(source, &target.cell)));
+    let route = &pace.window.route(source, &target.cell);
     let chunks = (0..).zip(blobs).flat_map(|(number, blob)| blob.chunks().map(move |chunk| (number, blob, chunk)));
     let admit = |(number, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
-        let room = match paced {
-            Some((pace, route)) => Some(pace.admit(route, len).await),
-            None => None,
-        };
+        let room = pace.admit(route, len).await;
         Ok::<_, Failure>((number, blob, (index, len), room))
     };
-    let sent =
-        stream::iter(chunks).then(admit).try_for_each_concurrent(at_once, |(number, blob, (index, len), room)| {
-            let chunk = read(blob, (index, len));
-            async move {
-                target.call_again::<()>(&Call::WriteChunk { import, blob: number, index, chunk: chunk.await? }).await?;
-                if let Some(room) = room {
-                    room.stored();
-                }
-                Ok(())
-            }
-        });
+    let sent = stream::iter(chunks).then(admit).try_for_each_concurrent(None, |(number, blob, (index, len), room)| {
+        let chunk = read(blob, (index, len));
+        async move {
+            target.call_again::<()>(&Call::WriteChunk { import, blob: number, index, chunk: chunk.await? }).await?;
+            room.stored();
+            Ok(())
+        }
+    });
     sent.await
 }

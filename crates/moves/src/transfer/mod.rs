@@ -33,8 +33,7 @@ pub struct Transferred {
     pub is_busy: bool,
 }
 
-/// Transfers the pages after `status` to the copy `began`, until it has caught up, a cell is busy, or [`crate::limits::RUN_TIME`] has passed. Without a
-/// `pace`, transfers one page at an unlimited rate.
+/// Transfers the pages after `status` to the copy `began`, until it has caught up, a cell is busy, or [`crate::limits::RUN_TIME`] has passed.
 ///
 /// # Errors
 /// When a cell fails or refuses. The copy may have advanced nevertheless.
@@ -42,21 +41,11 @@ pub async fn page(
     (source, target): (&Link, &Link),
     began: Epoch,
     status: Status,
-    pace: Option<&Pace>,
+    pace: &Pace,
 ) -> Result<Transferred, Failure> {
     is_copy(target, began, &status)?;
     let export = Call::Export { follower: target.follower(), position: status.position.clone() };
-    match source.call(&export).await {
-        Err(failure @ Failure::Permanent(_)) => {
-            // Another worker may have advanced the copy, and let the source trim its feed beyond `status`.
-            let now = target.status().await?;
-            if now.position == status.position {
-                return Err(failure);
-            }
-            Ok(Transferred { has_caught_up: false, is_busy: now.is_busy, status: now })
-        }
-        first => import((source, target), began, status, first?, pace).await,
-    }
+    import((source, target), began, status, source.call(&export).await?, pace).await
 }
 
 fn is_copy(target: &Link, began: Epoch, status: &Status) -> Result<(), Failure> {
@@ -72,7 +61,7 @@ pub(crate) async fn import(
     began: Epoch,
     status: Status,
     first: Exported,
-    pace: Option<&Pace>,
+    pace: &Pace,
 ) -> Result<Transferred, Failure> {
     is_copy(target, began, &status)?;
     if first.page.is_none() {

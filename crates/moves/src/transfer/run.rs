@@ -25,7 +25,7 @@ pub(super) struct Run<'r> {
     source: &'r Link,
     target: &'r Link,
     began: Epoch,
-    pace: Option<&'r Pace>,
+    pace: &'r Pace,
     state: Mutex<State>,
     /// Signals that the rest of the newest batch fits the window, so that the next batch is needed.
     needs_batch: Notify,
@@ -38,12 +38,24 @@ struct State {
     ahead: VecDeque<Vec<Blob>>,
     /// The number of pages for the next batch.
     pages_max: u32,
-    /// The nodes that respond, in the order of their next use. Never empty.
-    sources: VecDeque<Link>,
-    targets: VecDeque<Link>,
+    sources: Nodes,
+    targets: Nodes,
     is_busy: bool,
     must_give_way: bool,
     is_target_old: bool,
+}
+
+/// The nodes of a cell that respond. Never empty.
+struct Nodes {
+    links: Vec<Link>,
+    turn: usize,
+}
+
+impl Nodes {
+    fn choose(&mut self) -> Link {
+        self.turn += 1;
+        self.links[self.turn % self.links.len()].fork()
+    }
 }
 
 /// A batch between its export and its import.
@@ -61,13 +73,13 @@ struct Pending {
 type Exporting<'a> = BoxFuture<'a, Result<Option<Pending>, Failure>>;
 
 impl<'r> Run<'r> {
-    pub fn new((source, target): (&'r Link, &'r Link), began: Epoch, status: Status, pace: Option<&'r Pace>) -> Self {
+    pub fn new((source, target): (&'r Link, &'r Link), began: Epoch, status: Status, pace: &'r Pace) -> Self {
         let state = State {
             status,
             ahead: VecDeque::new(),
             pages_max: 1,
-            sources: [source.fork()].into(),
-            targets: [target.fork()].into(),
+            sources: Nodes { links: vec![source.fork()], turn: 0 },
+            targets: Nodes { links: vec![target.fork()], turn: 0 },
             is_busy: false,
             must_give_way: false,
             is_target_old: false,
@@ -77,7 +89,7 @@ impl<'r> Run<'r> {
 
     pub async fn transfer(self, first: Exported) -> Result<Transferred, Failure> {
         let was_busy = self.state.lock().status.is_busy;
-        let is_single = self.note_busy(first.is_busy || was_busy) || first.is_last || self.pace.is_none();
+        let is_single = self.note_busy(first.is_busy || was_busy) || first.is_last;
         let has_caught_up = tokio::select! {
             biased;
             outcome = self.pipeline(first, is_single) => outcome?,
@@ -90,7 +102,7 @@ impl<'r> Run<'r> {
 
     /// Returns whether the copy has caught up. A failure is returned only after all earlier batches are imported.
     async fn pipeline(&self, first: Exported, is_single: bool) -> Result<bool, Failure> {
-        let since = self.now();
+        let since = self.pace.clock.now();
         // Staging a single page would only add a round trip.
         let first = self.stage(Batch { pages: vec![first], has_blobs: !is_single });
         let mut exporting: Option<Exporting<'_>> = Some(first.map(|first| first.map(Some)).boxed());
@@ -126,8 +138,8 @@ impl<'r> Run<'r> {
     }
 
     /// Exports and stages the batch after `position`, or returns `None` to end the run.
-    async fn export(&self, position: Bytes, run_began: Option<Instant>) -> Result<Option<Pending>, Failure> {
-        let Some(pace) = self.pace else { return Ok(None) };
+    async fn export(&self, position: Bytes, run_began: Instant) -> Result<Option<Pending>, Failure> {
+        let pace = self.pace;
         self.needs_batch.notified().await;
         let (stored, wanted) = {
             let state = self.state.lock();
@@ -136,7 +148,7 @@ impl<'r> Run<'r> {
             }
             (state.status.position.clone(), state.pages_max)
         };
-        let (memory, since) = (pace.window.try_reserve_batch(), self.now());
+        let (memory, since) = (pace.window.try_reserve_batch(), self.pace.clock.now());
         let (pages_max, blob_bytes) = (if memory.is_some() { wanted } else { 1 }, pace.window.limit());
         let export = ExportPages { follower: self.target.follower(), position, stored, pages_max, blob_bytes };
         let batch: Batch = match self.source.call(&Call::ExportPages(export)).await {
@@ -155,12 +167,10 @@ impl<'r> Run<'r> {
             pages.last().ok_or_else(|| Failure::Transient("an export was empty".into()).of(&self.source.cell))?;
         let (end, is_last) = (last.position.clone(), last.is_last || last.page.is_none());
         let pages: Vec<_> = pages.into_iter().filter_map(|one| Some((one.page?, one.position))).collect();
-        if let Some(pace) = self.pace {
-            pace.spend(pages.iter().map(|(page, _)| page.len() as u64).sum()).await;
-        }
+        self.pace.spend(pages.iter().map(|(page, _)| page.len() as u64).sum()).await;
         let mut staged = None;
         if has_blobs && !self.state.lock().is_target_old {
-            let node = next_node(&mut self.state.lock().targets);
+            let node = self.state.lock().targets.choose();
             let ahead = self.state.lock().ahead.iter().flatten().copied().collect();
             let stage = Call::Stage(Stage { began: self.began, pages: contents(&pages), ahead });
             match node.call::<Option<Staged>>(&stage).await {
@@ -174,11 +184,11 @@ impl<'r> Run<'r> {
 
     async fn send_chunks(&self, batch: Result<Pending, Failure>) -> Result<Pending, Failure> {
         let (batch, mut signal) = (batch?, Some(&self.needs_batch));
-        if let (Some((node, Staged { import, blobs })), Some(pace)) = (&batch.staged, self.pace) {
+        if let Some((node, Staged { import, blobs })) = &batch.staged {
             let mut unread: u64 = blobs.iter().map(|blob| blob.len).sum();
             let read = |blob: Blob, (index, len): (u32, u32)| {
                 unread -= u64::from(len);
-                if let Some(signal) = signal.take_if(|_| unread <= pace.window.limit() * 2) {
+                if let Some(signal) = signal.take_if(|_| unread <= self.pace.window.limit() * 2) {
                     signal.notify_one();
                 }
                 self.read(blob, (index, len))
@@ -192,14 +202,14 @@ impl<'r> Run<'r> {
     }
 
     fn read(&self, blob: Blob, chunk: (u32, u32)) -> impl Future<Output = Result<Chunk, Failure>> + use<> {
-        let node = next_node(&mut self.state.lock().sources);
+        let node = self.state.lock().sources.choose();
         async move { node.chunk(blob.id, chunk).await }
     }
 
     /// Returns whether the copy has caught up if the run ends with this batch, and otherwise `None`.
     async fn import(&self, batch: Pending) -> Result<Option<bool>, Failure> {
         let node = batch.staged.as_ref().map_or(self.target, |(node, _)| node);
-        let (staged, since) = (batch.staged.as_ref().map(|(_, staged)| staged.import), self.now());
+        let (staged, since) = (batch.staged.as_ref().map(|(_, staged)| staged.import), self.pace.clock.now());
         let mut rest = &batch.pages[..];
         while !rest.is_empty() {
             let before = self.state.lock().status.clone();
@@ -257,7 +267,7 @@ impl<'r> Run<'r> {
                 join(responding(self.source), responding(self.target)).await;
             if !sources.is_empty() && !targets.is_empty() {
                 let state = &mut *self.state.lock();
-                (state.sources, state.targets) = (sources, targets);
+                (state.sources.links, state.targets.links) = (sources, targets);
                 state.is_busy = false;
             }
             self.note_busy(is_source_busy || is_target_busy);
@@ -269,29 +279,20 @@ impl<'r> Run<'r> {
     fn note_busy(&self, is_busy: bool) -> bool {
         let state = &mut *self.state.lock();
         state.is_busy |= is_busy;
-        state.must_give_way = self.pace.is_some_and(|pace| pace.window.note_busy(state.is_busy));
+        state.must_give_way = self.pace.window.note_busy(state.is_busy);
         state.must_give_way
     }
 
-    fn now(&self) -> Option<Instant> {
-        self.pace.map(|pace| pace.clock.now())
-    }
-
-    fn elapsed(&self, since: Option<Instant>) -> Duration {
-        self.now().zip(since).map_or(Duration::ZERO, |(now, since)| now - since)
+    fn elapsed(&self, since: Instant) -> Duration {
+        self.pace.clock.now() - since
     }
 }
 
 /// The nodes of a cell that respond, and whether any of them is busy.
-async fn responding(cell: &Link) -> (VecDeque<Link>, bool) {
+async fn responding(cell: &Link) -> (Vec<Link>, bool) {
     let answers = cell.call_all::<Status>(&Call::Status, NODES_LOOK).await;
     let nodes = (0..answers.len()).filter(|node| answers[*node].is_ok()).map(|node| cell.at(node));
     (nodes.collect(), answers.iter().flatten().any(|status| status.is_busy))
-}
-
-fn next_node(nodes: &mut VecDeque<Link>) -> Link {
-    nodes.rotate_left(1);
-    nodes[0].fork()
 }
 
 fn contents(pages: &[(Bytes, Bytes)]) -> Vec<Bytes> {

@@ -34,7 +34,6 @@ pub struct State {
     pub old_nodes: Vec<u16>,
     pub hung_nodes: Vec<u16>,
     pub step: u64,
-    pub trimmed: u64,
     pub written: u64,
     /// The nodes that have read or written a chunk.
     pub used_nodes: BTreeSet<u16>,
@@ -66,9 +65,8 @@ impl State {
         }
     }
 
-    fn export(&mut self, from: u64, stored: u64) -> Exported {
+    fn export(&self, from: u64, stored: u64) -> Exported {
         assert!(stored <= self.step, "the source would trim changes that the copy lacks");
-        self.trimmed = self.trimmed.max(stored);
         let position = call::encode(&self.pages.min(from + 1));
         let page = (from < self.pages).then(|| position.clone());
         Exported { page, position, is_last: from + 1 >= self.pages, is_busy: self.is_busy }
@@ -100,9 +98,6 @@ impl State {
                 call::encode(&call::decode::<Call>(&[]))
             }
             Call::Status => ok(self.status()),
-            Call::Export { position, .. } if number(&position) < self.trimmed => {
-                call::encode(&Err::<(), _>(Failure::Permanent("behind".into())))
-            }
             Call::Export { position, .. } => ok(self.export(number(&position), number(&position))),
             Call::ExportPages(wanted) => {
                 let count = wanted.blob_bytes.div_ceil((self.chunks << 20).max(1)).min(wanted.pages_max.into());
@@ -175,7 +170,7 @@ impl Cells {
         status: Status,
         pace: &Pace,
     ) -> Result<Transferred, Failure> {
-        transfer::page((&self.link(source, SOURCE), &self.link(target, TARGET)), Epoch(1), status, Some(pace)).await
+        transfer::page((&self.link(source, SOURCE), &self.link(target, TARGET)), Epoch(1), status, pace).await
     }
 
     /// Copies everything without a failure. Returns the milliseconds that it took.

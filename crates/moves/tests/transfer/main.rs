@@ -2,7 +2,7 @@
 
 mod cells;
 
-use bulkhead_moves::{Pace, Window, call::Failure};
+use bulkhead_moves::{Pace, Window};
 use bulkhead_service::env::Clock;
 use cells::{Cells, SOURCE, TARGET};
 use futures::future::{join, join_all};
@@ -130,8 +130,6 @@ async fn a_worker_that_is_overtaken_continues_from_the_position_of_the_copy() {
     let cells = Cells::new(200, 0);
     let stale = cells.0.lock().status();
     join(cells.copy(PAIR, alone()), cells.copy(PAIR, alone())).await;
-    let moved = cells.run(PAIR, stale, &alone()).await.expect("only this worker is behind the feed");
+    let moved = cells.run(PAIR, stale, &alone()).await.expect("being overtaken is no failure");
     assert!(!moved.has_caught_up && moved.status.step == 200, "{moved:?}");
-    cells.0.lock().trimmed = 201;
-    assert!(matches!(cells.run(PAIR, moved.status, &alone()).await, Err(Failure::Permanent(_))));
 }

@@ -104,7 +104,7 @@ impl<'r> Reader<'r> {
             }
             .boxed()
         };
-        let sent = complete(receipt, link, Some(&self.pace), read).await;
+        let sent = complete(receipt, link, &self.pace, read).await;
         sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
     }
 
