@@ -87,8 +87,8 @@ impl Bench {
         callers::start(&self.fleet, &self.real, arguments.routers - 1).await?;
         self.wait(4 * TIMEOUT, async || self.check_health().await).await?;
 
-        self.measure_idle(Duration::from_secs(arguments.seconds)).await?;
-        self.check_health().await?;
+        // A failed check is reported at the end, so that the other figures can help to explain it.
+        let idle = self.measure_idle(Duration::from_secs(arguments.seconds)).await.and(self.check_health().await);
         self.measure_latencies("healthy").await?;
         if accounts <= 100_000 {
             let began = self.fleet.env.clock.now();
@@ -106,8 +106,8 @@ impl Bench {
             Ok(())
         });
         show("until health reports the cell", noticed.await?);
-        self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await?;
-        self.measure_latencies("hung").await
+        let hung = self.measure_idle(Duration::from_secs(arguments.seconds.min(15))).await;
+        idle.and(hung).and(self.measure_latencies("hung").await)
     }
 
     /// Repeats a check until it succeeds. Returns how long that took.
