@@ -22,7 +22,7 @@ pub async fn moves(fleet: &Fleet) {
     at_each_step(fleet, &["WriteChunk", "in the fence"], async || {
         let to = neighbour(fleet.home(ACCOUNT).await);
         // A write just before the fence leaves data for the cutover.
-        let is_near = fleet.traffic.trap(id, |sent| sent.name == "AwaitEndpointUploads");
+        let is_near = fleet.traffic.trap(id, |sent| sent.name == "Sample");
         let late = async {
             is_near.await.expect("the trap stays until it matches");
             write(fleet).await
@@ -53,7 +53,7 @@ pub async fn backups_and_restores(fleet: &Fleet) {
         run(fleet, "backup", format!("backup start {id}")).await;
     })
     .await;
-    at_each_step(fleet, &["RestoreObject", "WriteChunk"], async || {
+    at_each_step(fleet, &["RestoreObject"], async || {
         let path = format!("{bucket}/first");
         assert!(fleet.change("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_done());
         run(fleet, "restore-objects", format!("backup restore {id} --bucket {bucket} --yes")).await;

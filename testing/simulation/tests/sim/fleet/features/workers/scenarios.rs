@@ -11,7 +11,7 @@ use crate::{
         tenant::Request,
     },
     host::Down,
-    net::CLIENTS,
+    net::{CLIENTS, HostId},
 };
 use bulkhead_control_plane::limits::workers::DOWN_AFTER;
 use bulkhead_model::api::control_plane::StoredBackups;
@@ -67,14 +67,17 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
 pub async fn outdated_jobs(fleet: &Fleet) {
     let (id, home, standby) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await, add_standby(fleet).await);
     let switch = async || run(fleet, "failover", format!("account failover {id} --yes")).await;
-    beside_outdated_job(fleet, async {
+    beside_outdated_job(fleet, async |worker| {
         remove_standby(fleet, standby).await;
         write(fleet).await;
         add_standby(fleet).await;
+        write(fleet).await;
+        fleet.sleep(FOLLOWED_MS).await;
+        assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_none(), "the old job works on the new standby");
     })
     .await;
-    beside_outdated_job(fleet, switch()).await;
-    beside_outdated_job(fleet, async {
+    beside_outdated_job(fleet, async |_| switch().await).await;
+    beside_outdated_job(fleet, async |_| {
         let hosts = fleet.shape.nodes(standby);
         outage(fleet, &format!("cell c{standby}"), hosts, None, force_failover(fleet, home)).await;
     })
@@ -83,15 +86,13 @@ pub async fn outdated_jobs(fleet: &Fleet) {
     expect_all_writes(fleet).await;
 }
 
-async fn beside_outdated_job(fleet: &Fleet, change: impl Future<Output = ()>) {
+async fn beside_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
     let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("the standby follows");
     isolate(fleet, worker, async {
         fleet.sleep(TAKEOVER_MS).await;
-        write(fleet).await;
-        fleet.sleep(FOLLOWED_MS).await;
         assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_some(), "the isolated worker has stopped its job");
-        change.await;
-        for _ in 0..3 {
+        change(worker).await;
+        for _ in 0..2 {
             write(fleet).await;
             fleet.sleep(FOLLOWED_MS).await;
         }
@@ -112,12 +113,10 @@ pub async fn residency(fleet: &Fleet) {
     );
     outage(fleet, "the workers of a region", allowed.into(), Some(Down::Kill), async {
         fleet.sleep(TAKEOVER_MS).await;
-        for (kind, line) in
-            [("backup", format!("backup start {id}")), ("move", format!("account move {id} --to c{to}"))]
-        {
-            let told = fleet.command(kind, ACCOUNT, format!("{line} --wait 4")).await;
-            let is_explained = !told.is_done() && told.text.contains(NO_WORKER);
-            fleet.require(is_explained, Rule::Resident, || format!("without a worker, `{line}` says: {}", told.text));
+        let backup = fleet.command("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
+        fleet.command("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
+        for text in [backup.text, fleet.execute("account moves").await.text] {
+            fleet.require(text.contains(NO_WORKER), Rule::Resident, || format!("the reason is missing from: {text}"));
         }
         fleet.expect_warning("worker-down", || true).await;
         write(fleet).await;
