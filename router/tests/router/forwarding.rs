@@ -291,7 +291,8 @@ async fn the_table_is_fetched_only_if_its_digest_differs_or_the_control_plane_ha
             (fleet.control_plane.fetches(), table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]));
         fleet.control_plane.replace(table.clone());
         fleet.router.table.ask_for_refetch();
-        until(|| *fleet.router.table.load() == table).await;
+        let arrived = fleet.router.table.wait_for(crate::support::TIMEOUT, |own| (*own == table).then_some(()));
+        arrived.await.expect("the router has the new table");
         fleet.control_plane.fetches() - before
     };
     assert_eq!(fetches_for(2, 2).await, 1);
