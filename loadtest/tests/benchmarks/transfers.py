@@ -73,7 +73,7 @@ def fill_and_delay(sources, flaw):
         source.fill()
     build = json.loads(run(f"{fleet.programs}/bulkhead", "about"))["build"]
     nodes = [f"{cell}-{number}" for cell in {source.account.cell() for source in sources} for number in (1, 2, 3)]
-    fleet.run("node", "stop", *nodes)
+    fleet.run("node", "kill", *nodes)
     fleet.run("node", "start", *nodes, env={"BULKHEAD_FLAWS": f"{build}={flaw}"})
     for source in sources:
         wait("the source cell", source.account.s3.list_buckets)

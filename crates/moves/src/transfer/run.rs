@@ -53,8 +53,9 @@ struct Nodes {
 
 impl Nodes {
     fn choose(&mut self) -> Link {
+        let node = self.links[self.turn % self.links.len()].fork();
         self.turn += 1;
-        self.links[self.turn % self.links.len()].fork()
+        node
     }
 }
 

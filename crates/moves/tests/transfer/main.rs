@@ -84,11 +84,12 @@ async fn a_busy_cell_slows_a_transfer_in_the_middle_of_an_object_but_not_a_cutov
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_share_a_window_equally() {
+async fn jobs_share_a_window_and_each_gets_two_thirds_of_an_equal_part() {
     let (window, jobs) = (Window::default(), [32, 32, 640, 100_000].map(|chunks| Cells::new(1_000, chunks)));
     let check = async {
         let written = join_all(jobs.iter().map(|cells| cells.written_in(20))).await;
-        assert!(written.iter().all(|written| (1_800..3_000).contains(written)), "{written:?} of 9,600 MiB");
+        // While a job is between two runs, the others use its part.
+        assert!(written.iter().all(|written| (1_600..3_600).contains(written)), "{written:?} of 9,600 MiB");
     };
     during(join_all(jobs.iter().map(|cells| cells.copy(PAIR, job(&window)))), check).await;
 }
