@@ -7,6 +7,7 @@ use super::{
 use crate::{
     fleet::{
         features::{Feature as _, objects, replication::Replication},
+        history::Setback,
         plan::{ACCOUNTS, Step},
         scenario::Fleet,
         tenant::Request,
@@ -61,6 +62,8 @@ pub async fn backups_and_restores(fleet: &Fleet) {
     .await;
     at_each_step(fleet, &["RestoreSealed", "WriteChunk"], async || {
         run(fleet, "purge", format!("account delete {id} --purge --now --yes")).await;
+        let event = fleet.history().events.len();
+        fleet.history_mut().setbacks.push(Setback { event, account: ACCOUNT, to: None, complete_until: 0 });
         run(fleet, "restore", format!("backup restore {id}")).await;
     })
     .await;
