@@ -33,7 +33,7 @@ pub struct MovesConfig {
     pub keep_days: u64,
     /// Number of concurrent moves while a cell is drained.
     pub at_once: usize,
-    /// Maximum transfer rate of one move. The data passes through the control plane's leader.
+    /// Maximum transfer rate of one move or other transfer job.
     pub bytes_per_second: u64,
     /// Automatically starts the moves that `bulkhead fleet` proposes, one at a time.
     pub automatic: bool,
