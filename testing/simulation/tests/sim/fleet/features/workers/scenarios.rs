@@ -140,6 +140,7 @@ pub async fn built_in(fleet: &Fleet) {
         write(fleet).await;
         run(fleet, "backup", format!("backup start {id}")).await;
         run(fleet, "failover", format!("account failover {id} --yes")).await;
+        fleet.sleep(FOLLOWED_MS).await;
     })
     .await;
     fleet.settle().await;
