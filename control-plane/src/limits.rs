@@ -270,6 +270,8 @@ const _: () = assert!(
     SUMMARY_TIMEOUT.as_secs() + 2 * CELL_CALL_DEADLINE.as_secs() < 10,
     "a hung node is reported within ten seconds, even while another node of its cell hangs"
 );
+/// Nodes that are asked directly for their whole state at the same time. More than one cell can have.
+pub const NODES_ASKED_AT_ONCE: usize = 64;
 /// Age after which the state of a cell's nodes is unknown. Longer than two observations of a hung cell.
 pub const REPORT_FRESH: Duration = Duration::from_secs(15);
 /// Cells without an observation that one health check asks itself.

@@ -13,7 +13,7 @@ pub mod tickets;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
-    limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, POLL_PAUSE, REQUEST_DEADLINE},
+    limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, NODES_ASKED_AT_ONCE, POLL_PAUSE, REQUEST_DEADLINE},
     provision::tokens::{TokenError, Tokens},
 };
 use bulkhead_model::api::control_plane::{CheckDestination, DestinationChecked};
@@ -111,13 +111,24 @@ pub struct Cells {
     clients: Arc<Mutex<HashMap<CellId, (Identity, Client)>>>,
     /// The node of each cell that answered last. It is tried first, because each call to a hanging node costs a full timeout.
     answered: Arc<Mutex<HashMap<CellId, SocketAddr>>>,
+    /// Permits for asking nodes that are missing from a summary.
+    direct: Arc<tokio::sync::Semaphore>,
     keys: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
 impl Cells {
     /// Takes the nodes from the directory and the tokens from the provisioner, and calls over `wire`.
     pub fn new(directory: Directory, tokens: Tokens, wire: Wire, env: Env) -> Self {
-        Self { directory, tokens, wire, env, clients: Arc::default(), answered: Arc::default(), keys: Arc::default() }
+        Self {
+            directory,
+            tokens,
+            wire,
+            env,
+            clients: Arc::default(),
+            direct: Arc::new(tokio::sync::Semaphore::new(NODES_ASKED_AT_ONCE)),
+            answered: Arc::default(),
+            keys: Arc::default(),
+        }
     }
 
     /// A client for the nodes' S3 listeners. Its requests are signed instead of carrying a token.

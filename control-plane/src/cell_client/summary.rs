@@ -82,7 +82,7 @@ impl Cells {
         let (asked, asked_at) = (self.env.clock.now(), self.env.clock.wall());
         let (silent, others): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|node| last.is_some_and(|last| last.is_silent(node.node)));
-        let retried = join_all(silent.into_iter().map(|node| self.retry_node(cell, node)));
+        let retried = join_all(silent.into_iter().map(|node| self.ask_node(cell, node, true).boxed()));
         let (mut answers, retried) = join(self.summarise(cell, others, turn), retried).await;
         answers.extend(retried);
         answers.sort_by_key(|one| nodes.iter().position(|node| node.node == one.node));
@@ -101,24 +101,33 @@ impl Cells {
         for node in nodes {
             match known.iter().position(|one| one.status.node == node.node && one.status.cell == *cell) {
                 Some(at) => answers.push(known.swap_remove(at).into()),
-                None => direct.push(self.ask_node(cell, node).boxed()),
+                None => direct.push(self.ask_node(cell, node, false).boxed()),
             }
         }
         answers.extend(join_all(direct).await);
         answers
     }
 
-    /// A node that stays down costs one call.
-    async fn retry_node(&self, cell: &CellId, node: &CellNode) -> NodeAnswer {
-        let status = self.status(cell, node.admin).await;
-        if status.is_ok() {
-            return self.ask_node(cell, node).boxed().await;
+    /// Only a few nodes get all five calls at once, because an overloaded control plane misses many summaries and must not add to its own load.
+    /// A silent node costs one call and never waits for a permit.
+    async fn ask_node(&self, cell: &CellId, node: &CellNode, was_silent: bool) -> NodeAnswer {
+        let mut permit = self.direct.try_acquire().ok().filter(|_| !was_silent);
+        if permit.is_none() {
+            let status = self.status(cell, node.admin).await;
+            if status.is_err() {
+                let (node, endpoint) = (node.node, Ok(None));
+                return NodeAnswer {
+                    node,
+                    status,
+                    load: None,
+                    storage: None,
+                    jobs: None,
+                    endpoint,
+                    replication_revision: None,
+                };
+            }
+            permit = Some(self.direct.acquire().await.expect("the semaphore is never closed"));
         }
-        let (node, endpoint) = (node.node, Ok(None));
-        NodeAnswer { node, status, load: None, storage: None, jobs: None, endpoint, replication_revision: None }
-    }
-
-    async fn ask_node(&self, cell: &CellId, node: &CellNode) -> NodeAnswer {
         let (status, load, storage, jobs, endpoint) = join5(
             self.status(cell, node.admin),
             self.on_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
@@ -127,6 +136,7 @@ impl Cells {
             self.endpoint(cell, node.admin),
         )
         .await;
+        drop(permit);
         let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
         let (load, jobs) = (load.ok(), jobs.ok());
         NodeAnswer { node: node.node, status, load, storage, jobs, endpoint, replication_revision: None }
