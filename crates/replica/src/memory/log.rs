@@ -88,8 +88,9 @@ impl MemoryLog {
 
     /// Runs one sync after the other, each for all writes that wait when it begins.
     async fn sync(self, tasks: Tasks) {
-        let stopping = tasks.stopping();
-        while stopping.run_until_cancelled(self.inner.written.notified()).await.is_some() {
+        // Ends only with its runtime, because consensus can still store a vote while the node drains.
+        loop {
+            self.inner.written.notified().await;
             let waiting = std::mem::take(&mut *self.inner.waiting.lock());
             let (disk, records) = (self.inner.disk.clone(), self.inner.disk.unsynced_records());
             let synced = tasks.blocking(move || disk.sync_log(records)).await.map_err(io::Error::other).flatten();

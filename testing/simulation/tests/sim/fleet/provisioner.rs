@@ -38,6 +38,11 @@ pub const SPARE_HOSTS: HostId = 700;
 
 type Provided<T> = Result<T, ProvisionError>;
 
+/// A recovered directory skips a thousand node ids, but a host's number must fit into its ports.
+fn spare_host(node: usize) -> HostId {
+    SPARE_HOSTS + node % 1_000
+}
+
 fn name(cell: Cell) -> CellId {
     format!("c{cell}").parse().expect("a label")
 }
@@ -157,7 +162,7 @@ impl Nodes for Provisioner {
         _: &BTreeSet<u16>,
     ) -> Provided<Progress<CellNode>> {
         let blueprint = self.shape.blueprint_of(number(of.id.as_str()));
-        let id = SPARE_HOSTS + new.0 as usize;
+        let id = spare_host(new.0 as usize);
         Ok(Progress::Done(self.start(number(of.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
@@ -179,7 +184,7 @@ impl Nodes for Provisioner {
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Provided<()> {
         self.retired.lock().insert(node);
         let (stamped, node) = (shape::hosts(number(of.id.as_str()), LARGE_CELL_NODES), node.0 as usize);
-        let host = stamped.get(node - 1).copied().unwrap_or(SPARE_HOSTS + node);
+        let host = stamped.get(node - 1).copied().unwrap_or(spare_host(node));
         self.world.order(move |world| world.destroy(host));
         Ok(())
     }
