@@ -60,7 +60,8 @@ impl Dispatcher {
     pub fn job<T: Task>(&self, account: AccountId, accesses: Vec<Access>, task: T) -> Job<T> {
         let ((progress, reports), task) = (watch::channel(String::new()), execute::encode(&task));
         let (dispatcher, kind) = (self.clone(), Kind::of::<T>());
-        let supervisor = Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
+        let supervisor =
+            Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
         Job { supervisor, running: Mutex::new(None), reports, task: PhantomData }
     }
 }

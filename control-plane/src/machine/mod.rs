@@ -23,7 +23,10 @@ use crate::{
     directory::{
         apply::{generation, idempotent, operations, tombstones},
         change_set::{ChangeSet, Decision, Stop},
-        command::{self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand, workers::WorkerCommand},
+        command::{
+            self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand,
+            workers::WorkerCommand,
+        },
         format, keys,
     },
     hosts, monitoring,

@@ -113,7 +113,8 @@ impl Jobs {
     pub fn expire(&self) {
         let (state, now) = (self.state.lock(), self.env.clock.now());
         let is_connected = state.contact.is_some_and(|contact| now < contact + UNATTENDED_AFTER);
-        let continues = |job: &Running| now < job.renewed + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
+        let continues =
+            |job: &Running| now < job.renewed + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
         let expired: Vec<_> = state.running.iter().filter(|(_, job)| !continues(job)).map(|(id, _)| *id).collect();
         metrics::gauge!("bulkhead_worker_connected").set(u8::from(is_connected));
         for Kind { name, .. } in self.kinds {

@@ -59,7 +59,12 @@ impl Worker {
         Self::start_with(tasks::KINDS, config, env, metrics).boxed()
     }
 
-    async fn start_with(kinds: &'static [Kind], config: Config, env: Env, metrics: Metrics) -> Result<Self, StartError> {
+    async fn start_with(
+        kinds: &'static [Kind],
+        config: Config,
+        env: Env,
+        metrics: Metrics,
+    ) -> Result<Self, StartError> {
         let (token, address) = (read_token(&config.token_file)?, config.admin);
         let wire = Wire::open(config.tls.as_ref(), &[address], &env)?;
         let jobs = Jobs::new(kinds, Client::new(None, wire.client()), env.clone());
@@ -107,7 +112,8 @@ impl Leader {
     async fn poll(&self, instance: u64) {
         let Config { name, region, admin, .. } = self.config.clone();
         let build = bulkhead_service::build::own().to_owned();
-        let (mut poll, mut logged) = (WorkerPoll { region, admin, build, instance, connection: None, received: 0 }, None);
+        let (mut poll, mut logged) =
+            (WorkerPoll { region, admin, build, instance, connection: None, received: 0 }, None);
         loop {
             match self.call(endpoints::POLL.of(&name), &poll).await {
                 Ok(answer) => {

@@ -103,8 +103,12 @@ impl Fleet {
 
     fn job(&self, cells: &[&str]) -> Job<Locate<true>> {
         let account = AccountId::PROBE;
-        let access =
-            |cell: &&str| Access { cell: cell.parse().expect("a label"), account, grant: Grant::ReadDamaged, peer: None };
+        let access = |cell: &&str| Access {
+            cell: cell.parse().expect("a label"),
+            account,
+            grant: Grant::ReadDamaged,
+            peer: None,
+        };
         self.world.cx.dispatcher.job(account, cells.iter().map(access).collect(), Locate)
     }
 
@@ -160,7 +164,8 @@ async fn only_the_workers_token_obtains_jobs_and_it_opens_nothing_else() {
 async fn a_restarted_worker_replaces_its_predecessor_and_a_silent_one_is_disconnected() {
     let env = Env::for_tests(1);
     let (connections, began) = (Connections::new(env.clone()), env.clock.now());
-    let accept = |instance, connection| connections.accept("w1", poll(instance, connection)).map(|worker| worker.id).ok();
+    let accept =
+        |instance, connection| connections.accept("w1", poll(instance, connection)).map(|worker| worker.id).ok();
     let (first, second) = (accept(1, None), accept(2, None));
     assert!(second.is_some() && second != first);
     assert_eq!((accept(1, first), accept(2, second)), (None, second));
@@ -172,8 +177,12 @@ async fn a_restarted_worker_replaces_its_predecessor_and_a_silent_one_is_disconn
 #[tokio::test(start_paused = true)]
 async fn without_a_leader_only_unattended_jobs_continue_until_their_tickets_expire() {
     let jobs = Jobs::new(KINDS, Client::new(None, None), Env::for_tests(1));
-    let start = |(job, kind): (u64, &str)| {
-        JobOrder::Start { job, kind: kind.into(), task: "null".into(), cells: Vec::new(), bytes_per_second: 1 }
+    let start = |(job, kind): (u64, &str)| JobOrder::Start {
+        job,
+        kind: kind.into(),
+        task: "null".into(),
+        cells: Vec::new(),
+        bytes_per_second: 1,
     };
     let stopped_after = async |time: Duration| {
         advance(time).await;

@@ -24,7 +24,11 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::LIST, list).add(endpoints::REMOVE, remove).add(endpoints::POLL, poll).add(endpoints::REPORT, report)
+    routes
+        .add(endpoints::LIST, list)
+        .add(endpoints::REMOVE, remove)
+        .add(endpoints::POLL, poll)
+        .add(endpoints::REPORT, report)
 }
 
 async fn list(State(cx): State<Context>) -> Reply<Vec<Worker>> {
@@ -40,7 +44,9 @@ async fn remove(State(cx): State<Context>, Id(name): Id<String>) -> Result<Statu
     let record = read::workers::worker(&cx.directory.view().await?, &name)?;
     let missing = || Failure::not_found(format!("worker {name} does not exist; see `bulkhead worker list`"));
     if record.ok_or_else(missing)?.down_since.is_none() {
-        return Err(Failure::conflict(format!("worker {name} is running; stop it and wait until it is listed as down")));
+        return Err(Failure::conflict(format!(
+            "worker {name} is running; stop it and wait until it is listed as down"
+        )));
     }
     cx.directory.propose(WorkerCommand::RemoveWorker { name }).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -2,9 +2,7 @@
 
 use crate::{
     context::{Context, controller::Controller},
-    directory::{
-        DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::WorkerRecord,
-    },
+    directory::{DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::WorkerRecord},
     limits::{RECONCILE_INTERVAL, workers::UNATTENDED_AFTER},
 };
 use bulkhead_service::jobs::Job;
