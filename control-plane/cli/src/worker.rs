@@ -3,6 +3,7 @@
 use super::{
     CliError, Connection, Output,
     output::{table, time},
+    question::Yes,
 };
 use bulkhead_control_plane::workers::endpoints::{self, Worker};
 use clap::Subcommand;
@@ -19,6 +20,8 @@ pub enum Command {
     Remove {
         /// Name of the worker.
         name: String,
+        #[command(flatten)]
+        yes: Yes,
     },
 }
 
@@ -36,7 +39,8 @@ impl Command {
                 let columns = ["name", "region", "state", "jobs", "address", "build"];
                 Ok(Output::new(table(columns, workers.iter().map(row), hint), &workers))
             }
-            Self::Remove { name } => {
+            Self::Remove { name, yes } => {
+                yes.ask(&format!("This removes worker {name} from the fleet."))?;
                 api.call(endpoints::REMOVE.of(&name)).await?;
                 Ok(Output::done(format!("Removed worker {name}.")))
             }
