@@ -136,6 +136,10 @@ pub const PLACEMENT_ATTEMPTS: usize = 4;
 pub const IMPORT_BYTES: usize = 256 << 10;
 pub const ADOPTED_ACCOUNTS: usize = 200;
 pub const ADOPTED_BUCKETS: usize = 1_000;
+/// Commands with accounts that a recovery proposes at once, so that they can share a sync of the log.
+pub const ADOPTIONS_AT_ONCE: usize = 5;
+/// Admin tokens that a search for cells fetches at once. Each may start a process.
+pub const TOKENS_AT_ONCE: usize = 32;
 /// Names of cells in the notes that every cell keeps for a recovery. The notes must fit one call of a cell's admin API.
 pub const NOTED_CELLS_MAX: usize = 2_000;
 /// Addresses of nodes that an operator can give to a running recovery.

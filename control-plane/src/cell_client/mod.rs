@@ -131,6 +131,11 @@ impl Cells {
         }
     }
 
+    /// Fetches a cell's admin token for later calls, unless it is cached.
+    pub async fn fetch_token(&self, cell: &CellId) -> Result<(), CellError> {
+        self.client(cell).await.map(drop)
+    }
+
     /// A client for the nodes' S3 listeners. Its requests are signed instead of carrying a token.
     pub fn s3_client(&self) -> Client {
         Client::new(None, self.wire.client())

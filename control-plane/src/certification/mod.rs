@@ -6,6 +6,7 @@ pub mod gate;
 
 use crate::{
     directory::{
+        Directory,
         command::Command,
         read,
         record::{Cell, Certified, Vouched},
@@ -21,7 +22,7 @@ use bulkhead_service::{
 use gate::{Admitted, Demand, GateError};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 /// The only blueprints that the configuration can exempt from certificates: their cells hold no real data.
 pub const WAIVABLE: [&str; 2] = bulkhead_model::blueprint::DEV_BLUEPRINTS;
@@ -77,20 +78,22 @@ impl Certifier {
 
     /// Whether no other cell with this blueprint was certified with this build.
     pub fn is_first(&self, view: &dyn Reader, id: &CellId, cell: &Cell, build: &str) -> Result<bool, StoreError> {
-        Ok(reference(view, id, &cell.blueprint_hash, build)?.is_none())
+        let cells = BTreeMap::from_iter(read::cells(view)?);
+        Ok(reference(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
     }
 
-    /// Checks a certificate document for a cell.
+    /// Checks a certificate document for a cell. Reads this node's own state, so call [`Directory::view`] first to bring that up to date.
     pub fn judge(
         &self,
-        view: &dyn Reader,
+        directory: &Directory,
         id: &CellId,
         cell: &Cell,
         certification: &Certification,
         document: &[u8],
         build: &str,
     ) -> Result<Result<Admitted, GateError>, StoreError> {
-        let reference = reference(view, id, &cell.blueprint_hash, build)?;
+        let cells = directory.local_cells()?;
+        let reference = reference(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
         let demand = Demand {
             cell: id,
             blueprint_hash: &cell.blueprint_hash,
@@ -161,18 +164,19 @@ fn has_tenants(cell: &Cell) -> bool {
 /// The reference certificate of a blueprint: the oldest of another cell with the same blueprint and build.
 fn reference(
     view: &dyn Reader,
+    cells: &BTreeMap<CellId, Cell>,
     id: &CellId,
     blueprint_hash: &str,
     build: &str,
 ) -> Result<Option<Statement>, StoreError> {
-    let mut oldest: Option<(bulkhead_model::Timestamp, CellId)> = None;
-    for (other, cell) in read::cells(view)? {
+    let mut oldest: Option<(bulkhead_model::Timestamp, &CellId)> = None;
+    for (other, cell) in cells {
         let Vouched::By(certified) = &cell.vouched else { continue };
-        let is_like = other != *id && certified.blueprint_hash == blueprint_hash && certified.build == build;
+        let is_like = other != id && certified.blueprint_hash == blueprint_hash && certified.build == build;
         if is_like && oldest.as_ref().is_none_or(|(issued, _)| certified.issued < *issued) {
             oldest = Some((certified.issued, other));
         }
     }
     let Some((_, other)) = oldest else { return Ok(None) };
-    Ok(read::certificate(view, &other)?.and_then(|record| gate::reference(&record.document)))
+    Ok(read::certificate(view, other)?.and_then(|record| gate::reference(&record.document)))
 }

@@ -176,9 +176,8 @@ pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, docu
     }
     let blueprint = cx.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
     let build = build(&cx, &id, &record).await?;
-    let view = cx.directory.view().await?;
-    let judged = cx.certifier.judge(&view, &id, &record, &blueprint.certification, &document, &build)?;
-    drop(view);
+    drop(cx.directory.view().await?);
+    let judged = cx.certifier.judge(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
     let certified = judged.map_err(|error| Failure::refused(error.to_string()))?.certified;
     let document = String::from_utf8(document.to_vec()).map_err(Failure::invalid)?;
     cx.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;

@@ -284,9 +284,9 @@ impl CellKeeper {
     /// Checks the document of a certification: opens the cell, or marks it as failed.
     async fn judge(&self, id: &CellId, cell: &Cell, document: String, build: &str) -> Result<(), StepError> {
         let blueprint = self.provisioner.blueprint(id, cell)?;
-        let view = self.directory.view().await?;
-        let judged = self.certifier.judge(&view, id, cell, &blueprint.certification, document.as_bytes(), build);
-        drop(view);
+        drop(self.directory.view().await?);
+        let judged =
+            self.certifier.judge(&self.directory, id, cell, &blueprint.certification, document.as_bytes(), build);
         match judged.map_err(DirectoryError::from)? {
             Ok(gate::Admitted { certified, remarks }) => {
                 remarks.iter().for_each(|remark| tracing::warn!(cell = %id, remark, "a result differs too much from the reference certificate"));

@@ -5,8 +5,8 @@ use crate::{
     cell_client::CellError,
     directory::{command::RecoveryStep, format, read, record::Cell, rules::cell},
     limits::{
-        ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, CELL_CALL_DEADLINE, CELLS_LISTED_AT_ONCE, CELLS_SUMMED_AT_ONCE,
-        HOLDINGS_DEADLINE,
+        ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, ADOPTIONS_AT_ONCE, CELL_CALL_DEADLINE, CELLS_LISTED_AT_ONCE,
+        CELLS_SUMMED_AT_ONCE, HOLDINGS_DEADLINE,
     },
     recovery::{
         Keeper,
@@ -190,8 +190,14 @@ impl Keeper {
         for keys in gone.keys.chunks(ADOPTED_BUCKETS) {
             self.step(RecoveryStep::DropAccounts { keys: keys.to_vec(), accounts: Vec::new() }).await?;
         }
-        for accounts in accounts.chunks(ADOPTED_ACCOUNTS) {
-            self.step(RecoveryStep::AdoptAccounts { cell: cell.clone(), accounts: accounts.to_vec() }).await?;
+        for group in accounts.chunks(ADOPTIONS_AT_ONCE * ADOPTED_ACCOUNTS) {
+            let mut steps = Vec::new();
+            for accounts in group.chunks(ADOPTED_ACCOUNTS) {
+                steps.push(self.step(RecoveryStep::AdoptAccounts { cell: cell.clone(), accounts: accounts.to_vec() }));
+            }
+            for result in join_all(steps).await {
+                result?;
+            }
         }
         for buckets in buckets.chunks(ADOPTED_BUCKETS) {
             self.step(RecoveryStep::AdoptBuckets { buckets: buckets.to_vec() }).await?;

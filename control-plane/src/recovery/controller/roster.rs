@@ -127,7 +127,8 @@ impl Keeper {
         let blueprint = self.provisioner.blueprints.with_hash(id, &cell.blueprint_hash);
         let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
         let build = &found.status.build;
-        let judged = self.certifier.judge(&view, id, &cell, &blueprint.certification, document.as_bytes(), build)?;
+        let judged =
+            self.certifier.judge(&self.directory, id, &cell, &blueprint.certification, document.as_bytes(), build)?;
         drop(view);
         match judged {
             Ok(admitted) => {

@@ -5,7 +5,7 @@ use crate::{
     cell_client::Cells,
     certification::Certifier,
     directory::command::recovery::AdoptedCell,
-    limits::{NODE_IDS_SKIPPED, NODES_FOUND_AT_ONCE},
+    limits::{NODE_IDS_SKIPPED, NODES_FOUND_AT_ONCE, TOKENS_AT_ONCE},
     provision::Provisioner,
 };
 use bulkhead_model::{
@@ -13,7 +13,7 @@ use bulkhead_model::{
     api::{cell::NodeStatus, control_plane::CellNode},
 };
 use futures::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Semaphore;
 
 /// A cell whose nodes answer.
@@ -30,8 +30,12 @@ pub struct FoundCell {
 pub async fn find(started: &[(CellId, CellNode)], cells: &Cells, named: &[CellAt]) -> Vec<FoundCell> {
     let local = started.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
     let named = named.iter().map(|at| (at.cell.clone(), at.admin, None));
+    let mut nodes: Vec<_> = local.chain(named).collect();
+    let ids: BTreeSet<CellId> = nodes.iter().map(|(cell, ..)| cell.clone()).collect();
+    let with_token = fetch_tokens(cells, ids).await;
+    nodes.retain(|(cell, ..)| with_token.contains(cell));
     let permits = &Semaphore::new(NODES_FOUND_AT_ONCE);
-    let asked = local.chain(named).map(|(cell, admin, node)| async move {
+    let asked = nodes.into_iter().map(|(cell, admin, node)| async move {
         let _permit = permits.acquire().await;
         let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
         let node = node.or_else(|| addresses(&status, admin))?;
@@ -57,6 +61,20 @@ pub async fn find(started: &[(CellId, CellNode)], cells: &Cells, named: &[CellAt
         }
     }
     found.into_values().collect()
+}
+
+/// Returns the cells whose admin tokens are available. Starting a token command blocks the task, so calls in flight at that time could time out.
+async fn fetch_tokens(cells: &Cells, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
+    let permits = &Semaphore::new(TOKENS_AT_ONCE);
+    let fetched = ids.into_iter().map(|cell| async move {
+        let _permit = permits.acquire().await;
+        if let Err(error) = cells.fetch_token(&cell).await {
+            tracing::debug!(%cell, %error, "cannot identify the cell's nodes");
+            return None;
+        }
+        Some(cell)
+    });
+    join_all(fetched).await.into_iter().flatten().collect()
 }
 
 /// Whether the node belongs to its cell's group: one that was replaced may still run.
