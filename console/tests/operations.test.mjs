@@ -43,7 +43,7 @@ journey("a rollout is followed, paused, resumed and rolled back", async (page) =
   // The first wave outlasts the test.
   const pace = ["--no-new-cell", "--bake-seconds", 3600, "--requests", 1, "--wait", 0];
   const { build } = (await fleet.json("rollout", "start", "--build", await secondBuild(), ...pace)).rollout;
-  await see(page, "This build runs in 1 of 8 running processes");
+  await see(page, "This build runs in 1 of 9 running processes");
   await press(page, "Pause");
   assert.equal(await perform(page, "Pause", /^Paused$/), "rollout pause");
   await checkPage(page, "operator-rollout");
@@ -52,7 +52,7 @@ journey("a rollout is followed, paused, resumed and rolled back", async (page) =
   await press(page, "Roll back");
   await page.getByLabel("to confirm").fill(build);
   assert.equal(await perform(page, "Roll back", /^Rolled back$/), "rollout rollback");
-  await see(page, "This build runs in 0 of 8 running processes");
+  await see(page, "This build runs in 0 of 9 running processes");
 });
 
 journey("an account, a cell and the whole fleet are backed up", async (page) => {

@@ -192,7 +192,7 @@ impl FaultRun {
     pub async fn choose(&mut self, who: Who) -> anyhow::Result<Vec<String>> {
         let mut rows = self.cluster.list().await?;
         let is_node = |row: &ListedProcess| row.role == Role::Cell && row.cell.as_ref() == Some(&self.cell);
-        rows.retain(|row| who == Who::Everything || is_node(row));
+        rows.retain(|row| (who == Who::Everything && row.role != Role::Worker) || is_node(row));
         rows.shuffle(&mut self.dice);
         rows.truncate(match who {
             Who::OneNode => 1,

@@ -15,13 +15,13 @@ def problems(fleet):
 
 
 def fresh_health(fleet):
-    """The result of a check that began after this call. `health` repeats its last result for a few seconds, and the next check may have begun already."""
+    """The result of `health` after the control plane has run two more of its periodic checks."""
     times = set()
 
     def third():
-        health = json.loads(fleet.run("health", "--json", check=False).stdout)
-        times.add(health["at"])
-        return len(times) >= 3 and health
+        (node,) = fleet.json("control-plane", "jobs")
+        times.update(job["last_step"] for job in node["jobs"]["jobs"] if job["job"] == "health")
+        return len(times) >= 3 and json.loads(fleet.run("health", "--json", check=False).stdout)
 
     return wait("two more checks of health", third)
 
