@@ -79,12 +79,12 @@ pub fn derive(key: &Path, cell: &CellId, purpose: &str) -> Result<String, TokenE
     keyed(key, &format!("bulkhead cell {cell} {purpose}"))
 }
 
-/// The token of the transfer worker on a host.
+/// The token of the transfer worker on a host. Depends on the digest of the host's own token, because a removed host's name can be reused.
 ///
 /// # Errors
 /// When the key cannot be read.
-pub fn of_worker(key: &Path, host: &str) -> Result<String, TokenError> {
-    keyed(key, &format!("bulkhead worker {host}"))
+pub fn of_worker(key: &Path, host_digest: &str) -> Result<String, TokenError> {
+    keyed(key, &format!("bulkhead worker {host_digest}"))
 }
 
 fn keyed(key: &Path, label: &str) -> Result<String, TokenError> {

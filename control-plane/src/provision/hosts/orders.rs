@@ -94,7 +94,7 @@ impl Hosts {
         let role = read::hosts::worker_role(view, name)?.or(host.control_plane.map(|_| WorkerRole::default()));
         let is_upgraded = self.directory.replica().version() >= format::V12;
         let Some(WorkerRole { region }) = role.filter(|_| is_upgraded) else { return Ok(None) };
-        let token = tokens::of_worker(&self.config.home().secret(FleetSecret::FleetKey), name.as_str())?;
+        let token = tokens::of_worker(&self.config.home().secret(FleetSecret::FleetKey), &host.token_digest)?;
         Ok(Some(WorkerSetup { region, token: Secret(token) }))
     }
 

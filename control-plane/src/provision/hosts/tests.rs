@@ -64,10 +64,14 @@ async fn only_current_hosts_with_the_worker_role_have_a_token() {
     hosts.reports.hear(name(1), Report::default());
     assert_eq!(hosts.processes("1").expect("readable").len(), 1, "an older agent runs no worker to upgrade");
 
+    let revoked = token("h3");
     world.cx.directory.propose(HostCommand::RemoveHost { name: name(3) }).await.expect("removed");
     assert_eq!(token("h3"), None);
     join(&world, 3, record(6), None).await;
     assert_eq!(token("h3"), None, "a new host does not inherit the role");
+    world.cx.directory.propose(HostCommand::RemoveHost { name: name(3) }).await.expect("removed");
+    join(&world, 3, record(9), Some(WorkerRole::default())).await;
+    assert!(token("h3").is_some() && token("h3") != revoked, "a new host does not inherit the token");
 }
 
 #[tokio::test]
