@@ -25,8 +25,12 @@ impl Archive {
         if expired.is_empty() {
             return Ok(());
         }
-        let handle = self.handle(&Chain::load(self, account, current.to_owned()).await?);
-        match verify(handle).await {
+        let chain = Chain::load(self, account, current.to_owned()).await?;
+        let verified = match chain.check_usable() {
+            Ok(()) => verify(self.handle(&chain)).await,
+            unusable => unusable,
+        };
+        match verified {
             Ok(()) => self.note(account, current, Note::Verified).await?,
             Err(damage @ BackupError::Damaged { .. }) => {
                 self.note(account, current, Note::Damaged).await?;
