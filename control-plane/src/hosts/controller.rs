@@ -16,7 +16,7 @@ use crate::{
             Hosts,
             rules::{CONTROL_PLANE_NODES, Seen},
             turns::{Fleet, Next, is_ready},
-            wire::{CONTROL_PLANE, ports},
+            wire::{CONTROL_PLANE, ROUTER, ports},
         },
         programs,
     },
@@ -123,6 +123,9 @@ async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
         peers.extend(shared.filter(|node| is_ready(other, &node.name())).map(|node| node.node.admin));
         if host.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE) {
             peers.push(SocketAddr::new(other.record.address, ports::API));
+        }
+        if host.record.router && is_ready(other, ROUTER) {
+            peers.push(SocketAddr::new(other.record.address, ports::ROUTER_ADMIN));
         }
     }
     let client = cx.cells.s3_client();
