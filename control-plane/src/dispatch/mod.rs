@@ -31,6 +31,9 @@ use supervise::Supervisor;
 use task::Task;
 use tokio::sync::watch;
 
+/// The beginning of the failure of a job that residency keeps from running.
+pub const NO_WORKER: &str = "no transfer worker is running in the account's allowed regions";
+
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatcher {

@@ -1,7 +1,7 @@
 //! Keeps one job running on a suitable worker until its task ends.
 
 use super::{
-    Dispatcher,
+    Dispatcher, NO_WORKER,
     choose::{Declined, Route},
     connections::{Connection, State},
     execute::{Kind, Reporter},
@@ -129,10 +129,7 @@ impl Supervisor {
         }
         Err(transient(match declined.first_key_value() {
             Some((name, (_, why))) => format!("worker {name} cannot run the job: {why}"),
-            None => format!(
-                "no transfer worker is running in the account's allowed regions ({}); start one there",
-                route.allowed.join(", ")
-            ),
+            None => format!("{NO_WORKER} ({}); start one there", route.allowed.join(", ")),
         }))
     }
 

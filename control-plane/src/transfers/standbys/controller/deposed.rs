@@ -142,6 +142,7 @@ async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
         Err(Failure::Permanent(why)) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {why}")
         }
+        Err(Failure::Transient(why)) if why.starts_with(crate::dispatch::NO_WORKER) => why,
         Err(silent @ Failure::Transient(_)) => return Err(silent),
     };
     // This replaces the reason from the time when the cell was down.
