@@ -158,7 +158,8 @@ impl Bench {
     async fn measure_latencies(&self, phase: &str) -> Result<()> {
         let Self { fleet, real } = self;
         self.worst("health", async |_| {
-            Ok(drop(serde_json::from_str::<Health>(&real.command(&["health", "--json"]).await?)?))
+            serde_json::from_str::<Health>(&real.command(&["health", "--json"]).await?)?;
+            Ok(())
         })
         .await?;
         self.worst("fleet", async |_| {
