@@ -128,9 +128,15 @@ pub async fn stop_shared_services(fleet: &Fleet) {
     for reply in probe(fleet, other).await {
         fleet.require(reply.status == 503, Rule::Endpoints, || format!("without routers, c{other} answers {reply}"));
     }
-    fleet.jump(2 * DAY).await;
+    fleet.jump(DAY).await;
     await_quorum(fleet, home).await;
     expect_served(fleet, home, home, Route::Direct).await;
+    // A jump skips the rotation of upload epochs. After 25 hours the leader may close them, which fails a streamed write.
+    fleet.jump(DAY).await;
+    await_quorum(fleet, home).await;
+    for via in endpoints(fleet, home) {
+        write_and_read(fleet, SMALL, via, via).await;
+    }
     restart(fleet, home).await;
     expect_served(fleet, home, home, Route::Direct).await;
     start(fleet, [fleet.shape.control_planes(), ROUTERS.into()].concat()).await;
