@@ -16,7 +16,7 @@ use http::{Method, StatusCode};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
 
-/// What a job may do in one cell.
+/// The permissions of a job in one cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
     pub cell: CellId,

@@ -1,4 +1,4 @@
-//! Stops a worker whose job has ended without its knowledge.
+//! Rejects imports from a worker that is still running a cancelled job.
 //!
 //! A copy imports only the page that has the next step number. The high bits of that number are its *series*. The control plane begins a new series
 //! before it starts a job and before a failover, so pages in transit no longer fit. A worker stops as soon as it sees a series other than its own.

@@ -159,7 +159,7 @@ impl Moves {
     pub(super) async fn check_restored(&self, parcel: &Parcel) -> Result<(), MoveError> {
         let Some(account) = self.ticket_account else { return Ok(()) };
         let view = self.cell.index.read(self.deadline()).await?;
-        // A move or a standby can begin at the same epoch as a restore that has ended.
+        // The ticket's epoch is not enough, because a later move or standby can reuse the epoch of a finished restore.
         let feed = keys::feeds::feed(account).get(view.reader())?;
         if !feed.is_some_and(|feed| feed.followers.iter().any(|follower| follower.name == RESTORE_FOLLOWER)) {
             return Err(Failure::Transient("the account is not being restored in this cell".into()).into());

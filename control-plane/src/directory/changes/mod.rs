@@ -63,7 +63,7 @@ impl Observer for Listeners {
     }
 }
 
-/// What [`Tracker::update`] reports.
+/// A change to a table, as reported by [`Tracker::update`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Change<'a> {
     /// Forget all rows. Every row of the table follows.

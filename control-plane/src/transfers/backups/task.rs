@@ -154,7 +154,7 @@ impl Task for RestoreAccount {
     }
 }
 
-/// Restores objects into a bucket. Each run counts all objects again, also those that an earlier run has stored.
+/// Restores objects into a bucket. The reported counts include objects that an earlier attempt restored.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreObjects {
     pub chain: ChainHandle,
