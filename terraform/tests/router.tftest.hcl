@@ -170,8 +170,8 @@ run "only_named_clients_reach_the_balancer_and_only_it_the_routers" {
     condition = toset([
       for rule in aws_vpc_security_group_ingress_rule.flow : "${rule.referenced_security_group_id} ${rule.to_port}"
       if rule.security_group_id == aws_security_group.router.id
-    ]) == toset(["${aws_security_group.balancer.id} 9000", "${var.control_plane.security_group_id} 9000"])
-    error_message = "Into a router: the balancer and the probes of the control plane, and only where clients are served."
+    ]) == toset(["${aws_security_group.balancer.id} 9000", "${var.control_plane.security_group_id} 9000", "${var.control_plane.security_group_id} 9001"])
+    error_message = "The balancer reaches only the S3 port. The control plane also needs the admin port for rollouts."
   }
 }
 

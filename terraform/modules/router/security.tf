@@ -1,4 +1,4 @@
-# Allowed connections: clients to the load balancer, the load balancer and the probes of the control plane to routers,
+# Allowed connections: clients to the load balancer, the load balancer and the control plane to routers,
 # routers to the control plane and to cells.
 
 resource "aws_security_group" "balancer" {
@@ -31,6 +31,7 @@ locals {
   flows = {
     s3      = { from = local.balancer, to = local.router, port = local.ports.s3, why = "requests of tenants" }
     probes  = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.s3, why = "probes" }
+    admin   = { from = var.control_plane.security_group_id, to = local.router, port = local.ports.admin, why = "checks during rollouts" }
     routing = { from = local.router, to = var.control_plane.security_group_id, port = 9002, why = "the routing table" }
     secrets = { from = local.router, to = var.network.secrets_security_group_id, port = 443, why = "Secrets Manager" }
   }

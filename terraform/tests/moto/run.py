@@ -98,7 +98,7 @@ def check_limits(aws):
 
 
 def check_connections(aws, fleet):
-    """Both ends must allow each connection of a cell's node."""
+    """Both ends must allow each connection of a cell's node, and those from the control plane to routers."""
     rules, network = aws.rules(), fleet["network"]
 
     def allowed(groups, egress, peers, port):
@@ -108,6 +108,8 @@ def check_connections(aws, fleet):
         )
 
     router, control = [fleet["router_security_group_id"]], [fleet["control_plane"]["security_group_id"]]
+    for port in (9000, 9001):
+        assert allowed(control, True, router, port) and allowed(router, False, control, port), port
     for subnet in network["subnets"]["cell"].values():
         interface = aws.ec2.describe_network_interfaces(Filters=[{"Name": "subnet-id", "Values": [subnet["id"]]}])["NetworkInterfaces"][0]
         node = [subnet["cidr"]] + [group["GroupId"] for group in interface["Groups"]]
