@@ -132,6 +132,11 @@ pub const RING_POINTS: usize = 64;
 /// Attempts to find a free account id or a cell that still has room.
 pub const PLACEMENT_ATTEMPTS: usize = 4;
 
+/// Bytes of a record of the directory, and the limit before format 12. A record must fit one Raft entry.
+pub const RECORD_BYTES_MAX: usize = 4 << 20;
+pub const RECORD_BYTES_MAX_V11: usize = 1 << 20;
+const _: () = assert!(RECORD_BYTES_MAX < bulkhead_replica::limits::RAFT_ENTRY_BYTES_MAX);
+const _: () = assert!(RECORD_BYTES_MAX_V11 < bulkhead_replica::limits::SMALL_ENTRY_BYTES_MAX);
 /// Bytes of records in one command of a recovery, and accounts or buckets in one. Each must fit one Raft entry.
 pub const IMPORT_BYTES: usize = 256 << 10;
 pub const ADOPTED_ACCOUNTS: usize = 200;

@@ -93,7 +93,7 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
     let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
     hosts.forget_removed(&all).await?;
-    let fleet = Fleet { hosts: &all, cells: &cells, voters: directory.replica().status().members.len() };
+    let fleet = Fleet::new(&all, &cells, directory.replica().status().members.len());
     // One a pass: the next decision must see it.
     let (mut turn, mut needed) = (None, Vec::new());
     for host in &all {
@@ -117,6 +117,11 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
 
 /// Asks the nodes that must stand in for a host directly, because the last report of a machine that has just failed still counts.
 async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
+    let client = cx.cells.s3_client();
+    !join_all(peers(host, all).into_iter().map(|admin| programs::is_ready(&client, admin))).await.contains(&false)
+}
+
+fn peers(host: &Seen, all: &[Seen]) -> Vec<SocketAddr> {
     let mut peers = Vec::new();
     for other in all.iter().filter(|other| other.record.az != host.record.az) {
         let shared = other.record.running().filter(|node| host.record.running().any(|own| own.cell == node.cell));
@@ -124,12 +129,11 @@ async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
         if host.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE) {
             peers.push(SocketAddr::new(other.record.address, ports::API));
         }
-        if host.record.router && is_ready(other, ROUTER) {
-            peers.push(SocketAddr::new(other.record.address, ports::ROUTER_ADMIN));
-        }
     }
-    let client = cx.cells.s3_client();
-    !join_all(peers.into_iter().map(|admin| programs::is_ready(&client, admin))).await.contains(&false)
+    // A router of the same AZ can stand in too.
+    let routers = all.iter().filter(|other| host.record.router && other.name != host.name && is_ready(other, ROUTER));
+    peers.extend(routers.map(|other| SocketAddr::new(other.record.address, ports::ROUTER_ADMIN)));
+    peers
 }
 
 /// A coded cell that may be unreadable without the host's AZ. All hosts of one AZ can be drained at the same time.
@@ -206,5 +210,21 @@ mod tests {
         assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, Some(id));
         host.report = None;
         assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, None, "the node is already down");
+    }
+
+    #[test]
+    fn the_other_routers_are_asked_before_a_router_stops() {
+        let (mut all, _) = serving();
+        for host in &mut all {
+            host.record.router = true;
+            host.report.iter_mut().for_each(|report| report.processes[0].name = ROUTER.into());
+        }
+        all[2].record.az = all[0].record.az.clone();
+        let others = [1, 2].map(|at| SocketAddr::new(all[at].record.address, ports::ROUTER_ADMIN));
+        assert_eq!(peers(&all[0], &all), others);
+        all[2].report = None;
+        assert_eq!(peers(&all[0], &all), others[..1], "a router that is known to be down delays nothing");
+        all[0].record.router = false;
+        assert!(peers(&all[0], &all).is_empty());
     }
 }

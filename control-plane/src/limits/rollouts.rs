@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// Processes that one rollout takes care of. Its record names each twice, and must fit an entry of the log.
-pub const PROCESSES_MAX: usize = 4_096;
+/// The share of the largest record that a new rollout may need. The rest is for processes that join before it ends.
+pub const RECORD_PERCENT_MAX: usize = 75;
+/// Bytes that the record needs for an upgraded process, in addition to its name. The boot id takes 37 of them.
+pub const REACHED_BYTES: usize = 50;
 /// Proofs of builds that are kept.
 pub const PROOFS_KEPT: usize = 256;
 /// The shares of all cells, in percent, that have the build after the second and the third wave of cells.

@@ -57,6 +57,10 @@ impl Machine for DirectoryMachine {
         format::NEWEST
     }
 
+    fn allows_large_commands(&self, format: u8) -> bool {
+        format >= format::V12
+    }
+
     fn is_on_trial(&self) -> bool {
         bulkhead_service::build::is_on_trial()
     }

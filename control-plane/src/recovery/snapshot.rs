@@ -31,7 +31,8 @@ const END: u8 = 0xFF;
 /// The maximum header size. A file with a longer first line is not a snapshot.
 const HEADER_BYTES_MAX: u64 = 4 << 10;
 /// Bytes of a key or value: more than one command of the directory can hold.
-const FIELD_BYTES_MAX: u32 = 1 << 20;
+const FIELD_BYTES_MAX: u32 = 5 << 20;
+const _: () = assert!(FIELD_BYTES_MAX as usize > bulkhead_replica::limits::RAFT_ENTRY_BYTES_MAX);
 
 /// The first line of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,9 +21,9 @@ use crate::{
         routes::Routes,
     },
     limits::{
-        BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
+        BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
         hosts::LISTENED_AFTER,
-        rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
+        rollouts::{REACHED_BYTES, RECORD_PERCENT_MAX, WAVE_REQUESTS_MAX},
     },
     provision::{
         builds::{self, About, Formats},
@@ -67,10 +67,16 @@ async fn status(State(cx): State<Context>) -> Reply<RolloutStatus> {
     let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
     builds_of(&processes)
         .for_each(|(process, build)| builds.entry(build.clone()).or_default().push(process.name.clone()));
+    let mut of_cells = BTreeMap::<&CellId, Vec<&String>>::new();
+    for (process, build) in builds_of(&processes) {
+        if let Group::Cell(cell) = &process.group {
+            of_cells.entry(cell).or_default().push(build);
+        }
+    }
     let is_unproven = |(id, cell): &&(CellId, Cell)| {
         let Vouched::By(certified) = &cell.vouched else { return false };
-        let mut own = builds_of(&processes).filter(|(process, _)| process.group == Group::Cell(id.clone()));
-        own.any(|(_, build)| *build != certified.build && proofs.find(build, &cell.blueprint_hash).is_none())
+        let mut own = of_cells.get(id).into_iter().flatten();
+        own.any(|build| **build != certified.build && proofs.find(build, &cell.blueprint_hash).is_none())
     };
     let unproven = cells.iter().filter(is_unproven).map(|(id, _)| id.clone()).collect();
     Ok(Json(RolloutStatus {
@@ -109,12 +115,6 @@ async fn start(
     let (cells, proofs, last) = (read::cells(&view)?, read::proofs(&view)?, read::rollout(&view)?);
     drop(view);
     let processes = with_build(&cx, &cells, &about.build).await?;
-    if processes.len() > PROCESSES_MAX {
-        return Err(Failure::refused(format!(
-            "a rollout supports up to {PROCESSES_MAX} processes, but the fleet has {}",
-            processes.len()
-        )));
-    }
     let has_new_format = has_new_format(&cx, &about, &cells).await?;
     let mut names = (last.map_or(0, |last| last.version) + 1..).map(|number| format!("trial-{number}").parse());
     let waves = rules::plan(&cells, |cell| {
@@ -138,7 +138,23 @@ async fn start(
         version: 0,
         build: about.build,
     };
+    check_size(&rollout, &processes, cx.directory.replica().version())?;
     Ok((StatusCode::ACCEPTED, change(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
+}
+
+/// Refuses a rollout whose record would outgrow a Raft entry before every process is upgraded.
+fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), Failure> {
+    let max = if directory_format >= format::V12 { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX_V11 };
+    let (max, count) = (max * RECORD_PERCENT_MAX / 100, processes.len());
+    let growth: usize = processes.iter().map(|process| process.name.len() + REACHED_BYTES).sum();
+    let needed = format::encode(rollout).len() + growth;
+    if needed > max {
+        let supported = count * max / needed;
+        return Err(Failure::refused(format!(
+            "a rollout supports about {supported} processes, but the fleet has {count}"
+        )));
+    }
+    Ok(())
 }
 
 /// All processes, once a machine of the control plane has reported that it has the build.
@@ -188,7 +204,56 @@ async fn has_new_format(cx: &Context, about: &About, cells: &[(CellId, Cell)]) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::{
+        directory::{
+            command::{Command, RecoveryStep},
+            record::rollout::{Instance, Reached},
+        },
+        limits::IMPORT_BYTES,
+        recovery::snapshot::{self, DirectorySnapshot},
+        testing::World,
+    };
+    use bulkhead_model::{FleetId, NodeId, Timestamp};
+
+    fn fleet_of(count: usize) -> (BuildRollout, Vec<Process>) {
+        let admin = ([127, 0, 0, 1], 0).into();
+        let process = |n| Process::silent(format!("router-{n:013}"), Group::Routers, NodeId(1), admin, None);
+        let all: Vec<_> = (0..count).map(process).collect();
+        let before = all.iter().map(|process| (process.name.clone(), "0.1.0+078f2ff431dd".into())).collect();
+        (BuildRollout { before, ..rules::tests::rollout(Vec::new()) }, all)
+    }
+
+    #[test]
+    fn a_rollout_is_refused_if_its_record_would_become_too_large() {
+        for (count, expected) in [(7_000, [true, true]), (28_000, [false, true]), (29_000, [false, false])] {
+            let (rollout, all) = fleet_of(count);
+            assert_eq!([format::V11, format::V12].map(|format| check_size(&rollout, &all, format).is_ok()), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_largest_rollout_is_stored_and_recovered_from_a_snapshot() {
+        let (old, new, fleet) = (World::start().await, World::start().await, FleetId(1));
+        let stored =
+            |world: &World| read::rollout(&world.cx.directory.local_view()).expect("readable").expect("started");
+        let (rollout, all) = fleet_of(28_000);
+        old.propose(Command::Recover(RecoveryStep::Found { fleet })).await;
+        old.propose(RolloutCommand::StartRollout(Box::new(rollout))).await;
+        let instance = Some(Instance { pid: 1 << 22, start_ticks: 1 << 35, boot: "b".repeat(36) });
+        let reached = all.into_iter().map(|one| Reached { process: one.name, instance: instance.clone() }).collect();
+        let next = Box::new(BuildRollout { reached, ..stored(&old) });
+        old.propose(RolloutCommand::StepRollout { next, step: None }).await;
+
+        let (file, mut bytes) = (old.dir.path().join("snapshot"), Vec::new());
+        snapshot::write(&old.cx.directory.local_view(), "1", Timestamp(0), &mut bytes).expect("written");
+        std::fs::write(&file, bytes).expect("writable");
+        let copy = DirectorySnapshot::open(&file).expect("valid");
+        new.propose(Command::Recover(RecoveryStep::Begin { fleet, copy: Some(copy.digest.clone()) })).await;
+        for rows in copy.batches(IMPORT_BYTES).expect("readable") {
+            new.propose(Command::Recover(RecoveryStep::Import { rows: rows.expect("valid") })).await;
+        }
+        assert_eq!(stored(&new).reached.len(), 28_000);
+    }
 
     #[tokio::test]
     async fn a_cell_that_fails_to_report_its_format_is_not_taken_for_an_old_one() {

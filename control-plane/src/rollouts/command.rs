@@ -1,9 +1,12 @@
 //! Directory commands for rollouts.
 
-use crate::directory::{
-    command::CommandSet,
-    format::V10,
-    record::rollout::{BuildRollout, Proof},
+use crate::{
+    directory::{
+        command::CommandSet,
+        format::{V10, V12, encode},
+        record::rollout::{BuildRollout, Proof},
+    },
+    limits::RECORD_BYTES_MAX_V11,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +29,7 @@ impl CommandSet for RolloutCommand {
     const TAG: Option<u32> = Some(61);
 
     fn version(&self) -> u8 {
-        V10
+        let (Self::StartRollout(record) | Self::StepRollout { next: record, .. }) = self else { return V10 };
+        if encode(&**record).len() > RECORD_BYTES_MAX_V11 { V12 } else { V10 }
     }
 }

@@ -5,7 +5,7 @@
 
 pub use disaster::DisasterCommand;
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
 use super::record::{Answered, Certified};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
@@ -414,6 +414,7 @@ impl CommandSet for Command {
             Self::KeepBlueprint { .. } => V4,
             Self::PlaceAccountWithin { .. } => V5,
             Self::RestartReplacement { .. } => V6,
+            Self::Recover(RecoveryStep::Import { rows }) if rows.iter().any(recovery::ImportedRow::is_large) => V12,
             Self::Recover(_)
             | Self::PlaceAccountReserving { .. }
             | Self::CapRequests { .. }

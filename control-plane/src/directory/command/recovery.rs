@@ -1,5 +1,6 @@
 //! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Formats are frozen.
 
+use crate::limits::RECORD_BYTES_MAX_V11;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::{
@@ -44,6 +45,12 @@ pub struct ImportedRow {
     pub family: u8,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
+}
+
+impl ImportedRow {
+    pub(super) fn is_large(&self) -> bool {
+        self.value.len() > RECORD_BYTES_MAX_V11
+    }
 }
 
 /// A cell as its own nodes describe it.

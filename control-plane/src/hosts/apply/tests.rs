@@ -9,6 +9,7 @@ use crate::{
         },
     },
     hosts::rules::fit,
+    limits::hosts::{HOSTS_MAX, SILENT_AFTER},
     machine::tests::Fleet,
     provision::{
         blueprints::built_in,
@@ -18,6 +19,7 @@ use crate::{
             wire::{Host, HostState, ProcessReport, Report},
         },
         local::files::to_toml,
+        reports::Reports,
     },
 };
 use bulkhead_model::{
@@ -162,7 +164,7 @@ fn a_host_has_its_turn_only_while_its_cell_can_spare_it_and_until_its_node_is_re
     let next = |change: fn(&mut [Seen], &mut Cell)| {
         let (mut hosts, mut cell) = serving();
         change(&mut hosts, &mut cell);
-        turns::Fleet { hosts: &hosts, cells: &[("c1".parse().expect("a label"), cell)], voters: 1 }.next(&hosts[0])
+        turns::Fleet::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).next(&hosts[0])
     };
     fn not_ready(host: &mut Seen) {
         host.report.iter_mut().for_each(|report| report.processes[0].is_ready = false);
@@ -242,4 +244,26 @@ fn the_worker_role_keeps_its_encoding() {
         hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
         "05016404617a2d6100000901010172"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_host_of_the_largest_fleet_is_heard_and_can_have_its_turn() {
+    let reports = Reports::new(SILENT_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
+    let (mut all, mut cells) = (Vec::new(), Vec::new());
+    for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
+        let (hosts, cell) = serving();
+        for (Seen { mut record, report, .. }, n) in hosts.into_iter().zip(1..=3) {
+            let name: HostName = format!("{id}-{n}").parse().expect("a label");
+            let mut report = report.expect("serving");
+            (record.nodes[0].node, report.processes[0].name) = (node(&id, n), name.to_string());
+            reports.hear(name.clone(), report);
+            all.push(Seen { report: reports.of(&name), name, record });
+        }
+        cells.push((id.parse().expect("a label"), cell));
+    }
+    let fleet = turns::Fleet::new(&all, &cells, 1);
+    assert!(all.iter().all(|host| fleet.next(host) == Next::Turn(Turn::Restarting)));
+    all[0].record.turn = Turn::Restarting;
+    let fleet = turns::Fleet::new(&all, &cells, 1);
+    assert!(all[1..].iter().all(|host| fleet.next(host) == Next::Waits("host c0-1 to return to service".into())));
 }

@@ -85,15 +85,23 @@ impl Hosts {
     }
 
     /// No host runs a worker before format 12, because until then the fleet can roll back to a build without the role.
+    pub(super) fn worker_role(
+        &self,
+        view: &dyn Reader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<Option<WorkerRole>, ProvisionError> {
+        let role = read::hosts::worker_role(view, name)?.or(host.control_plane.map(|_| WorkerRole::default()));
+        Ok(role.filter(|_| self.directory.replica().version() >= format::V12))
+    }
+
     fn worker(
         &self,
         view: &dyn Reader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerSetup>, ProvisionError> {
-        let role = read::hosts::worker_role(view, name)?.or(host.control_plane.map(|_| WorkerRole::default()));
-        let is_upgraded = self.directory.replica().version() >= format::V12;
-        let Some(WorkerRole { region }) = role.filter(|_| is_upgraded) else { return Ok(None) };
+        let Some(WorkerRole { region }) = self.worker_role(view, name, host)? else { return Ok(None) };
         let token = tokens::of_worker(&self.config.home().secret(FleetSecret::FleetKey), &host.token_digest)?;
         Ok(Some(WorkerSetup { region, token: Secret(token) }))
     }

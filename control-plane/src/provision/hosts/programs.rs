@@ -6,7 +6,10 @@ use super::{
     wire::{Builds, CONTROL_PLANE, ROUTER, WORKER, ports},
 };
 use crate::{
-    directory::record::{hosts::HostRecord, rollout::BuildRollout},
+    directory::{
+        read,
+        record::{hosts::HostRecord, rollout::BuildRollout},
+    },
     provision::{
         ProvisionError,
         programs::{Group, Process, Programs},
@@ -14,6 +17,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_model::{HostName, NodeId};
+use bulkhead_replica::Reader;
 use std::{net::SocketAddr, path::PathBuf};
 
 /// The processes of a host, each after the name that the host has for it.
@@ -44,6 +48,18 @@ pub fn builds(name: &HostName, host: &HostRecord, has_worker: bool, rollout: &Bu
     }
 }
 
+impl Hosts {
+    /// An older agent ignores the order to run a worker, and a rollout must not wait for that worker. Such a host
+    /// reports no worker and has never registered one.
+    fn may_run_worker(&self, view: &dyn Reader, Seen { name, record, report }: &Seen) -> Result<bool, ProvisionError> {
+        if report.as_ref().is_some_and(|report| report.process(WORKER).is_some()) {
+            return Ok(true);
+        }
+        let is_ordered = self.worker_role(view, name, record)?.is_some();
+        Ok(is_ordered && (report.is_none() || read::workers::worker(view, name.as_str())?.is_some()))
+    }
+}
+
 #[async_trait]
 impl Programs for Hosts {
     fn home(&self) -> PathBuf {
@@ -55,14 +71,13 @@ impl Programs for Hosts {
     }
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
-        let described = |Seen { name, record, report }: Seen| {
-            // An older agent ignores the order to run a worker, and a rollout must not wait for that worker.
-            let has_worker = report.as_ref().is_some_and(|report| report.process(WORKER).is_some());
+        let described = |Seen { name, record, report }: Seen, has_worker| {
             of_host(&name, &record, has_worker).into_iter().map(move |(own, process)| match &report {
                 Some(report) => Process {
                     running: report.process(&own).and_then(|process| process.running.clone()),
                     started_with: report.process(&own).and_then(|process| process.started_with.clone()),
-                    is_excused: record.turn.is_out() || report.process(&own).is_some_and(|process| process.is_held),
+                    is_excused: record.turn.is_out()
+                        || report.process(&own).map_or(own == WORKER, |process| process.is_held),
                     is_ready: own == WORKER && report.process(WORKER).is_some_and(|process| process.is_ready),
                     has_build: report.builds.iter().any(|known| known == build),
                     ..process
@@ -70,7 +85,12 @@ impl Programs for Hosts {
                 None => process,
             })
         };
-        Ok(self.all()?.into_iter().flat_map(described).collect())
+        let (view, mut all) = (self.directory.local_view(), Vec::new());
+        for host in self.seen(&view)? {
+            let has_worker = self.may_run_worker(&view, &host)?;
+            all.extend(described(host, has_worker));
+        }
+        Ok(all)
     }
 
     async fn follow(&self, _: &BuildRollout) -> Result<(), ProvisionError> {

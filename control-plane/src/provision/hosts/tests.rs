@@ -6,9 +6,12 @@ use super::{
 };
 use crate::{
     directory::{
-        command::hosts::HostCommand,
+        command::{hosts::HostCommand, workers::WorkerCommand},
         format, read,
-        record::hosts::{HostRecord, Roles, Turn, WorkerRole},
+        record::{
+            hosts::{HostRecord, Roles, Turn, WorkerRole},
+            workers::WorkerRecord,
+        },
     },
     hosts::{apply::tests::record, plan::troubled},
     limits::hosts::{HEARTBEAT, SILENT_AFTER},
@@ -61,8 +64,6 @@ async fn only_current_hosts_with_the_worker_role_have_a_token() {
     assert_eq!(["h1", "h2", "h3", "h4", "?"].map(|name| token(name).is_some()), [true, false, true, false, false]);
     assert_ne!(token("h1"), token("h3"));
     assert_eq!(orders(&hosts, 3).worker.expect("ordered").region.as_deref(), Some("eu"));
-    hosts.reports.hear(name(1), Report::default());
-    assert_eq!(hosts.processes("1").expect("readable").len(), 1, "an older agent runs no worker to upgrade");
 
     let revoked = token("h3");
     world.cx.directory.propose(HostCommand::RemoveHost { name: name(3) }).await.expect("removed");
@@ -116,4 +117,19 @@ async fn heartbeats_are_not_changes_but_silence_and_problems_are_noticed() {
     assert_eq!(count(), 2);
     hosts.reports.hear(name(2), Report::default());
     assert_eq!((count(), hosts.reports.changes()), (1, 4));
+}
+
+#[tokio::test]
+async fn a_rollout_includes_the_worker_of_a_silent_host() {
+    let world = World::start().await;
+    let hosts = two_hosts(&world).await;
+    join(&world, 3, record(3), Some(WorkerRole::default())).await;
+    let listed = || Vec::from_iter(hosts.processes("1").expect("readable").into_iter().map(|process| process.name));
+    assert_eq!(listed(), ["control-plane-h1", "worker-h1", "worker-h3"]);
+    hosts.reports.hear(name(1), Report::default());
+    assert_eq!(listed(), ["control-plane-h1", "worker-h3"], "an older agent runs no worker to upgrade");
+    let record = WorkerRecord { region: None, admin: world.admin, build: "1".into(), down_since: None };
+    world.propose(WorkerCommand::NoteWorker { name: "h1".into(), record }).await;
+    assert_eq!(listed().len(), 3, "the agent has run a worker before");
+    assert!(hosts.processes("1").expect("readable")[1].is_excused, "a restart would time out and cause a rollback");
 }

@@ -12,14 +12,18 @@ use crate::directory::{
     rules::cell,
 };
 use bulkhead_model::CellId;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The hosts and cells of a fleet.
-#[derive(Debug, Clone, Copy)]
+/// The hosts and cells of a fleet, indexed so that the decision about one host does not scan all others.
+#[derive(Debug)]
 pub struct Fleet<'a> {
-    pub hosts: &'a [Seen],
-    pub cells: &'a [(CellId, Cell)],
+    /// The hosts that are out of service or run a router or the control plane.
+    shared: Vec<&'a Seen>,
+    /// The names of the processes that are ready.
+    ready: BTreeSet<&'a str>,
+    cells: BTreeMap<&'a CellId, &'a Cell>,
     /// The voters of the control plane.
-    pub voters: usize,
+    voters: usize,
 }
 
 /// What comes next for a host.
@@ -30,7 +34,19 @@ pub enum Next {
     Turn(Turn),
 }
 
-impl Fleet<'_> {
+impl<'a> Fleet<'a> {
+    pub fn new(hosts: &'a [Seen], cells: &'a [(CellId, Cell)], voters: usize) -> Self {
+        let is_shared =
+            |host: &&Seen| host.record.turn.is_out() || host.record.router || host.record.control_plane.is_some();
+        let processes = hosts.iter().flat_map(|host| &host.report).flat_map(|report| &report.processes);
+        Self {
+            shared: hosts.iter().filter(is_shared).collect(),
+            ready: processes.filter(|process| process.is_ready).map(|process| process.name.as_str()).collect(),
+            cells: cells.iter().map(|(id, cell)| (id, cell)).collect(),
+            voters,
+        }
+    }
+
     pub fn next(&self, host: &Seen) -> Next {
         let Some(report) = &host.report else { return Next::Nothing };
         let or_wait = |why: Option<String>, to| why.map_or(Next::Turn(to), Next::Waits);
@@ -60,7 +76,7 @@ impl Fleet<'_> {
     /// The processes that a host is to run.
     fn processes(&self, host: &Seen) -> Vec<String> {
         // A router is not ready before there is a cell.
-        let routes = host.record.router && self.cells.iter().any(|(_, cell)| cell::is_routed(&cell.state));
+        let routes = host.record.router && self.cells.values().any(|cell| cell::is_routed(&cell.state));
         let roles = [host.record.control_plane.map(|_| CONTROL_PLANE), routes.then_some(ROUTER)];
         roles.into_iter().flatten().map(str::to_owned).chain(host.record.running().map(|node| node.name())).collect()
     }
@@ -76,7 +92,7 @@ impl Fleet<'_> {
 
     /// Why a host cannot be spared now. Restarts happen by themselves, so they take one host at a time.
     fn is_needed(&self, host: &Seen, is_alone: bool) -> Option<String> {
-        let others = || self.hosts.iter().filter(|other| other.name != host.name);
+        let others = || self.shared.iter().copied().filter(|other| other.name != host.name);
         if let Some(out) =
             others().find(|other| other.record.turn.is_out() && (is_alone || other.record.az != host.record.az))
         {
@@ -100,7 +116,7 @@ impl Fleet<'_> {
     }
 
     fn cell_needs(&self, host: &Seen, id: &CellId) -> Option<String> {
-        let (_, cell) = self.cells.iter().find(|(known, _)| known == id)?;
+        let cell = self.cells.get(id)?;
         if cell::is_being_stamped(&cell.state) {
             return Some(format!("cell {id} to be certified"));
         }
@@ -111,7 +127,7 @@ impl Fleet<'_> {
             cell.nodes.iter().filter(|node| node.az != host.record.az).map(|node| format!("{id}-{}", node.node));
         names
             .into_iter()
-            .find(|name| !self.hosts.iter().any(|other| is_ready(other, name)))
+            .find(|name| !self.ready.contains(name.as_str()))
             .map(|name| format!("node {name} to be ready"))
     }
 }

@@ -3,7 +3,10 @@
 use crate::{
     directory::{
         Directory, read,
-        record::{hosts::node_name, rollout::BuildRollout},
+        record::{
+            hosts::node_name,
+            rollout::{BuildRollout, RolloutState},
+        },
     },
     limits::rollouts::SILENT_ROUTER_AWAITED,
     provision::{
@@ -31,12 +34,16 @@ fn control_plane_name(node: NodeId) -> String {
     format!("control-plane-{node}")
 }
 
+fn worker_name(name: &str) -> String {
+    format!("worker-{name}")
+}
+
 fn name(server: &Server) -> String {
     match server {
         Server::Node { cell, node } => node_name(cell, *node),
         Server::Router { admin, .. } => format!("router-{admin}"),
         Server::ControlPlane { node, .. } => control_plane_name(*node),
-        Server::Worker { name, .. } => format!("worker-{name}"),
+        Server::Worker { name, .. } => worker_name(name.as_str()),
     }
 }
 
@@ -86,7 +93,7 @@ impl Programs for Supervisors {
         self.reports.has_listened()
     }
 
-    /// The directory names the nodes of cells and of the control plane. Routers and workers come and go, so only their reports do.
+    /// The directory names the nodes of cells and of the control plane. Routers come and go, so only their reports do.
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
         let mut all = Vec::new();
         for member in self.directory.replica().status().members {
@@ -104,6 +111,18 @@ impl Programs for Supervisors {
                 all.push(Process::silent(name(&server), Group::Workers, NodeId(1), admin, None));
             }
         }
+        // Workers are upgraded after the control plane, whose restart discards the reports of silent machines.
+        let rollout = self.long_poll.rollout()?;
+        let is_rollback = rollout.as_ref().is_some_and(|last| matches!(last.state, RolloutState::RollingBack { .. }));
+        for (worker, record) in read::workers::all(&self.directory.local_view())? {
+            let name = worker_name(&worker);
+            // A worker without a supervisor is upgraded and rolled back by hand.
+            let has_right_build = if is_rollback { record.build != build } else { record.build == build };
+            let is_done = || has_right_build && !rollout.as_ref().is_some_and(|last| last.has_reached(&name));
+            if all.iter().all(|known| known.name != name) && !is_done() {
+                all.push(Process::silent(name, Group::Workers, NodeId(1), record.admin, None));
+            }
+        }
         for (id, cell) in read::cells(&self.directory.local_view())? {
             all.extend(cell.nodes.iter().map(|node| Process::of_node(&id, node)));
         }
@@ -119,5 +138,45 @@ impl Programs for Supervisors {
 
     async fn follow(&self, _: &BuildRollout) -> Result<(), ProvisionError> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        directory::{command::workers::WorkerCommand, record::workers::WorkerRecord},
+        rollouts::{command::RolloutCommand, rules},
+        testing::World,
+    };
+
+    #[tokio::test]
+    async fn a_rollout_includes_a_registered_worker_whose_supervisor_has_not_reported() {
+        let world = World::start().await;
+        let supervisors = Supervisors::new(PathBuf::new(), world.cx.directory.clone(), world.cx.env.clock.clone());
+        let excused = |build| {
+            let all = supervisors.processes(build).expect("readable");
+            Vec::from_iter(all.iter().filter(|one| one.group == Group::Workers).map(|one| one.is_excused))
+        };
+        let record = WorkerRecord { region: None, admin: world.admin, build: "1".into(), down_since: None };
+        world.propose(WorkerCommand::NoteWorker { name: "w".into(), record }).await;
+        assert_eq!(excused("2"), [true]);
+        assert!(excused("1").is_empty(), "the worker already has the build");
+        world.propose(RolloutCommand::StartRollout(Box::new(rules::tests::rollout(Vec::new())))).await;
+        let mut next = Box::new(read::rollout(&world.cx.directory.local_view()).expect("readable").expect("started"));
+        next.state = RolloutState::RollingBack { why: "requested".into() };
+        world.propose(RolloutCommand::StepRollout { next, step: None }).await;
+        assert_eq!(excused("1"), [true], "the worker has the build that is being rolled back");
+        assert!(excused("2").is_empty());
+        let (server, builds) = (Server::Worker { name: "w".parse().expect("a label"), admin: world.admin }, Vec::new());
+        supervisors.hear(ServerReport {
+            server,
+            running: None,
+            started_with: None,
+            stopped: None,
+            builds,
+            known_tag: None,
+        });
+        assert_eq!(excused("2"), [false]);
     }
 }

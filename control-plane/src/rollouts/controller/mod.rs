@@ -89,7 +89,9 @@ impl Roller {
             return trouble.map_or(Ok(()), Err);
         }
         let mut processes = processes(programs, &cells, &rollout.build)?;
-        join_all(processes.iter_mut().map(|process| self.ask(process))).await;
+        let asked = rules::cells_to_ask(&rollout, &processes);
+        let is_skipped = |process: &Process| matches!(&process.group, Group::Cell(cell) if !asked.contains(cell));
+        join_all(processes.iter_mut().filter(|process| !is_skipped(process)).map(|process| self.ask(process))).await;
         let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
         let (now, leading_since) = (self.cx.env.clock.wall(), self.leading_since);

@@ -242,6 +242,37 @@ fn is_in(wave: &Wave, process: &Process) -> bool {
     }
 }
 
+/// The processes that the current wave has yet to restart.
+fn pending<'a>(rollout: &BuildRollout, processes: &'a [Process]) -> Vec<&'a Process> {
+    // After the last wave come the workers, and the processes that have joined the fleet meanwhile.
+    let members = processes.iter().filter(|process| rollout.waves.first().is_none_or(|wave| is_in(wave, process)));
+    let reached = order_reached(rollout);
+    members.filter(|process| !process.runs(&rollout.build) && !reached.contains_key(process.name.as_str())).collect()
+}
+
+/// The cells on whose nodes' status the next step depends. Other nodes are not asked, and count as not ready.
+pub fn cells_to_ask(rollout: &BuildRollout, processes: &[Process]) -> BTreeSet<CellId> {
+    let cells_with = |matches: &dyn Fn(&Process) -> bool| -> BTreeSet<CellId> {
+        let cell = |one: &Process| if let Group::Cell(cell) = &one.group { Some(cell.clone()) } else { None };
+        processes.iter().filter(|one| matches(one)).filter_map(cell).collect()
+    };
+    let reached = order_reached(rollout);
+    let upgraded = cells_with(&|one| {
+        one.runs(&rollout.build) || rollout.restarts(&one.name) || reached.contains_key(one.name.as_str())
+    });
+    // A rollback starts with the nodes that are down, in any cell.
+    if matches!(rollout.state, RolloutState::RollingBack { .. }) {
+        return upgraded;
+    }
+    let mixed = &upgraded & &cells_with(&|one| !one.runs(&rollout.build));
+    let current = [
+        pending(rollout, processes).first().map(|next| &next.name),
+        rollout.reached.last().map(|last| &last.process),
+        if let Some(Wave::FirstNode { process, .. }) = rollout.waves.first() { Some(process) } else { None },
+    ];
+    &mixed | &cells_with(&|one| rollout.restarts(&one.name) || current.contains(&Some(&one.name)))
+}
+
 fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     let wave = rollout.waves.first();
     if let Some(Wave::NewCell { cell, like }) = wave {
@@ -250,15 +281,12 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     if let Some(busy) = facts.busy {
         return Next::Wait(format!("waiting for {busy}"));
     }
-    // After the last wave come the workers, and the processes that have joined the fleet meanwhile.
-    let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
-    let reached = order_reached(rollout);
-    let left =
-        members().filter(|process| !process.runs(&rollout.build) && !reached.contains_key(process.name.as_str()));
+    let left = pending(rollout, facts.processes);
     // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
-    let group = left.clone().next().map(|process| &process.group);
-    let left = left.filter(|process| Some(&process.group) == group);
-    if let Some(process) = left.min_by_key(|process| (process.is_ready, process.is_leader)) {
+    let group = left.first().map(|process| &process.group);
+    let left = left.into_iter().filter(|process| Some(&process.group) == group);
+    let is_silent_worker = |process: &Process| process.is_excused && process.group == Group::Workers;
+    if let Some(process) = left.min_by_key(|process| (is_silent_worker(process), process.is_ready, process.is_leader)) {
         let arrival = (!process.has_build).then(|| format!("waiting for the build to arrive at {}", process.name));
         if let Some(what) = facts.needs(process).or(arrival) {
             return Next::Wait(what);

@@ -87,8 +87,19 @@ impl World {
         self.processes.iter_mut().find(|process| process.name == name).expect("known")
     }
 
+    /// Also checks that the step does not depend on nodes that are not asked.
     fn next(&self) -> Next {
-        let (processes, cells) = (&self.processes, &self.cells);
+        let (asked, mut seen) = (cells_to_ask(&self.rollout, &self.processes), self.processes.clone());
+        for node in seen.iter_mut().filter(|one| matches!(&one.group, Group::Cell(cell) if !asked.contains(cell))) {
+            (node.is_ready, node.is_whole, node.is_leader) = (false, false, false);
+        }
+        let next = self.next_with(&seen);
+        assert_eq!(next, self.next_with(&self.processes));
+        next
+    }
+
+    fn next_with(&self, processes: &[Process]) -> Next {
+        let cells = &self.cells;
         next(
             &self.rollout,
             &Facts {
@@ -275,10 +286,26 @@ fn workers_are_upgraded_last_and_rolled_back_first_without_waiting_for_each_othe
     for name in ["w-1", "w-2"] {
         world.process(name).is_ready = false;
     }
-    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("w-1")));
+    for (is_silent, first) in [(true, "w-2"), (false, "w-1")] {
+        world.process("w-1").is_excused = is_silent;
+        assert!(matches!(world.next(), Next::Change(next, _) if next.restarts(first)));
+    }
     (0..20).for_each(|_| world.step());
     assert_eq!(world.rollout.state, RolloutState::Done);
     world.rollout.state = RolloutState::RollingBack { why: "requested".into() };
     (0..20).for_each(|_| world.step());
     assert_eq!(world.restarted[12..16], ["w-1", "w-2", "w-2", "w-1"]);
+}
+
+#[test]
+fn only_cells_that_are_being_upgraded_or_monitored_are_asked() {
+    let mut world = World::new();
+    let asked = |world: &World| Vec::from_iter(cells_to_ask(&world.rollout, &world.processes));
+    assert_eq!(asked(&world), [id("c2")]);
+    world.until(|world| world.restarted.len() == 6 && world.is_baking());
+    assert_eq!(asked(&world), [id("c1")]);
+    world.until(|world| world.restarted.len() == 7);
+    assert!(asked(&world).is_empty());
+    world.process("c2-1").running = running("1", 77);
+    assert_eq!(asked(&world), [id("c2")], "the memory of old and new nodes is compared");
 }
