@@ -91,8 +91,8 @@ bench-disks: build ## measure throughput with one and six throttled disks per no
 	@$(LOADTEST) disks
 
 bench-fleet: needs ## measure an optimised control plane with stand-in cells and the load of 200 routers (CELLS=10,100,1000)
-	@cargo build --release -p bulkhead -p bulkhead-control-plane --bins --example fleet_bench
-	@ulimit -n $$(ulimit -Hn) && $(CARGO_TARGET_DIR)/release/examples/fleet_bench --bin $(CARGO_TARGET_DIR)/release $(if $(CELLS),--cells $(CELLS))
+	@.ci/build --workspace --bins --example fleet_bench --config control-plane/examples/fleet_bench/profile.toml
+	@ulimit -n $$(ulimit -Hn) && $(BIN)/examples/fleet_bench --bin $(BIN) $(if $(CELLS),--cells $(CELLS))
 
 bench-coding: build ## measure the disk space, read rate and CPU time of erasure coding on private clusters
 	@$(LOADTEST) coding

@@ -15,16 +15,21 @@ use bulkhead_service::{
 use http::Method;
 use serde::de::IgnoredAny;
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout_at},
+};
 
 /// The router's `REFETCH_EVERY` and the node's `DISCOVERY_INTERVAL`.
 const DIGEST_EVERY: Duration = Duration::from_secs(60);
 const DISCOVERY_EVERY: Duration = Duration::from_secs(20);
 
-pub async fn start(fleet: &Arc<StandIns>, real: &Processes, routers: usize) -> Result<()> {
+/// Returns the version of each stand-in router's table.
+pub async fn start(fleet: &Arc<StandIns>, real: &Processes, routers: usize) -> Result<Vec<watch::Receiver<u64>>> {
     let (env, token, version) = (&fleet.env, Token::new(TOKEN)?, real.router_version(fleet).await?);
     let connect = || Endpoints::new(Client::new(Some(&token), None), &[real.api]);
-    for _ in 0..routers {
+    let (senders, versions): (Vec<_>, _) = (0..routers).map(|_| watch::channel(version)).unzip();
+    for version in senders {
         let address = fleet.listen(None).await?;
         spawn(fleet, tls::report(Process::Router { admin: address }, Some(address), Vec::new, connect(), env.clone()));
         spawn(fleet, follow_table(Arc::clone(fleet), connect(), version));
@@ -39,7 +44,7 @@ pub async fn start(fleet: &Arc<StandIns>, real: &Processes, routers: usize) -> R
         // Real processes do not start in the same instant.
         sleep(Duration::from_millis(1)).await;
     }
-    Ok(())
+    Ok(versions)
 }
 
 fn spawn(fleet: &StandIns, work: impl Future<Output = ()> + Send + 'static) {
@@ -47,12 +52,15 @@ fn spawn(fleet: &StandIns, work: impl Future<Output = ()> + Send + 'static) {
     fleet.env.tasks.spawn("stand-in", async move { stopping.run_until_cancelled(work).await.unwrap_or_default() });
 }
 
-async fn follow_table(fleet: Arc<StandIns>, control_plane: Endpoints, mut version: u64) {
+async fn follow_table(fleet: Arc<StandIns>, control_plane: Endpoints, known: watch::Sender<u64>) {
     let mut digest_at = fleet.env.clock.now() + fleet.env.rng.jitter(DIGEST_EVERY);
     loop {
+        let version = *known.borrow();
         let path = format!("/v1/routing/changes?after={version}");
         match timeout_at(digest_at, control_plane.json(Method::GET, &path, None::<&()>, 2 * DIGEST_EVERY)).await {
-            Ok(Ok(Changes { reset: false, changes })) => version = changes.last().map_or(version, |last| last.version),
+            Ok(Ok(Changes { reset: false, changes })) => {
+                known.send_replace(changes.last().map_or(version, |last| last.version));
+            }
             Ok(_) => {
                 fleet.count("failed polls of the routing feed");
                 sleep(Duration::from_secs(1)).await;

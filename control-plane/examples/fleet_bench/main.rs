@@ -22,7 +22,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 
 const TOKEN: &str = "the-token-of-cells-and-routers-in-a-benchmark";
 /// An address of its own keeps thousands of listeners out of the way of other programs.
@@ -56,7 +56,8 @@ async fn main() -> Result<()> {
         let env = Env::system();
         let fleet = StandIns::new(env.clone(), cells, arguments.accounts)?;
         let nodes = fleet.serve_cells().await?;
-        let mut bench = Bench { real: Processes::prepare(&arguments.bin, &fleet, &nodes).await?, fleet };
+        let mut bench =
+            Bench { real: Processes::prepare(&arguments.bin, &fleet, &nodes).await?, fleet, versions: Vec::new() };
         bench.run(&arguments).await.inspect_err(|_| eprintln!("The logs are in {}", bench.real.keep().display()))?;
         bench.real.stop().await?;
         env.tasks.shutdown(TIMEOUT).await;
@@ -67,6 +68,7 @@ async fn main() -> Result<()> {
 struct Bench {
     fleet: Arc<StandIns>,
     real: Processes,
+    versions: Vec<watch::Receiver<u64>>,
 }
 
 impl Bench {
@@ -84,7 +86,7 @@ impl Bench {
         println!("  {:<44}{} MiB", "peak memory of the restore", self.real.memory_mib("VmHWM:")?);
         self.real.start("router")?;
         self.wait(10 * TIMEOUT, async || self.real.router_version(&self.fleet).await.map(drop)).await?;
-        callers::start(&self.fleet, &self.real, arguments.routers - 1).await?;
+        self.versions = callers::start(&self.fleet, &self.real, arguments.routers - 1).await?;
         self.wait(4 * TIMEOUT, async || self.check_health().await).await?;
 
         // A failed check is reported at the end, so that the other figures can help to explain it.
@@ -156,7 +158,7 @@ impl Bench {
     }
 
     async fn measure_latencies(&self, phase: &str) -> Result<()> {
-        let Self { fleet, real } = self;
+        let Self { fleet, real, versions } = self;
         self.worst("health", async |_| {
             serde_json::from_str::<Health>(&real.command(&["health", "--json"]).await?)?;
             Ok(())
@@ -175,12 +177,13 @@ impl Bench {
             Ok(())
         })
         .await?;
-        self.worst("routing change at the real router", async |sample| {
+        self.worst("routing change at all routers", async |sample| {
             let before = real.router_version(fleet).await?;
             let claim = ClaimBucket { bucket: format!("{phase}-{sample}"), account: fleet.cells[1].accounts[0] };
             let _: Claimed = real.admin.json(Method::POST, real.api, "/v1/buckets", Some(&claim), TIMEOUT).await?;
             let arrived = self.wait(TIMEOUT, async || {
                 ensure!(real.router_version(fleet).await? > before, "the router did not get the change");
+                ensure!(versions.iter().all(|one| *one.borrow() > before), "a stand-in router did not get the change");
                 Ok(())
             });
             arrived.await.map(drop)

@@ -431,7 +431,7 @@ impl Cells {
     }
 
     async fn client(&self, cell: &CellId) -> Result<Client, CellError> {
-        let created = self.directory.local_cell(cell)?.map_or(Timestamp(0), |record| record.created);
+        let created = self.directory.cell_created(cell)?.unwrap_or_default();
         let fleet = read::fleet(&self.directory.local_view()).map_err(DirectoryError::from)?.map(|fleet| fleet.id);
         if let Some((of, client)) = self.clients.lock().get(cell)
             && *of == (created, fleet)

@@ -8,7 +8,7 @@ use super::{
     record::Cell,
 };
 use crate::limits::{DIRECTORY_DEADLINE, POLL_PAUSE, VERSION_TIMEOUT};
-use bulkhead_model::{AccountId, CellId, tombstone::Tombstone};
+use bulkhead_model::{AccountId, CellId, Timestamp, tombstone::Tombstone};
 use bulkhead_replica::{ProposeError, Replica, StoreError, View};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -130,6 +130,11 @@ impl Directory {
     /// A cell's record in this node's own state, which may be stale.
     pub fn local_cell(&self, cell: &CellId) -> Result<Option<Cell>, DirectoryError> {
         Ok(read::cell(&self.replica.local_view(), cell)?)
+    }
+
+    /// When a cell was created. Much cheaper than [`Directory::local_cell`].
+    pub fn cell_created(&self, cell: &CellId) -> Result<Option<Timestamp>, DirectoryError> {
+        Ok(self.local_cells()?.get(cell).map(|record| record.created))
     }
 
     /// All cells in this node's own state. Decodes only the records that have changed since the last call.

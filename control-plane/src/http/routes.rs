@@ -7,6 +7,7 @@ use super::{
 use crate::context::Context;
 use axum::{
     Router,
+    extract::FromRef,
     handler::Handler,
     middleware,
     routing::{MethodFilter, on},
@@ -27,9 +28,16 @@ fn schema<T: JsonSchema + 'static>() -> Option<MakeSchema> {
     (TypeId::of::<T>() != TypeId::of::<()>()).then_some(|generator| generator.subschema_for::<T>())
 }
 
+/// Every middleware clones the router's state, so the state is an `Arc` and only the handler gets a copy.
+impl FromRef<Arc<Self>> for Context {
+    fn from_ref(shared: &Arc<Self>) -> Self {
+        Self::clone(shared)
+    }
+}
+
 /// The routes of the API with their descriptions.
 pub struct Routes {
-    router: Router<Context>,
+    router: Router<Arc<Context>>,
     gatekeeper: Arc<Gatekeeper>,
     calls: Vec<Described>,
 }
@@ -43,7 +51,7 @@ impl Routes {
     pub fn add<Q: JsonSchema + 'static, A: JsonSchema + 'static, const IDS: usize, T: 'static>(
         mut self,
         Endpoint { call, .. }: Endpoint<Q, A, IDS>,
-        handler: impl Handler<T, Context>,
+        handler: impl Handler<T, Arc<Context>>,
     ) -> Self {
         let filter = MethodFilter::try_from(call.method.clone()).expect("the API uses only ordinary methods");
         let guarded = (Arc::clone(&self.gatekeeper), call.access);
@@ -53,7 +61,7 @@ impl Routes {
         self
     }
 
-    pub fn finish(self) -> (Router<Context>, Vec<Described>) {
+    pub fn finish(self) -> (Router<Arc<Context>>, Vec<Described>) {
         (self.router, self.calls)
     }
 }

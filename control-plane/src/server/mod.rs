@@ -60,12 +60,15 @@ pub fn router(cx: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router 
         .route(openapi::DOCUMENT.call.path, axum::routing::get(async move || Json(document.as_ref().clone())))
         .fallback(async || Failure::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || Failure::method_not_allowed())
-        .layer(Extension(first))
-        .layer(Extension(Arc::clone(&gatekeeper)))
-        .layer(Extension(publisher))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn(names::explain))
-        .layer(middleware::from_fn(extract::traced))
-        .with_state(cx);
+        // Outermost first. Separate calls would box every layer, and each request would copy the boxes.
+        .layer((
+            middleware::from_fn(extract::traced),
+            middleware::from_fn(names::explain),
+            DefaultBodyLimit::max(BODY_BYTES_MAX),
+            Extension(publisher),
+            Extension(Arc::clone(&gatekeeper)),
+            Extension(first),
+        ))
+        .with_state(Arc::new(cx));
     Router::new().fallback_service(calls.map_request(move |request| names::with_id(&gatekeeper, request)))
 }

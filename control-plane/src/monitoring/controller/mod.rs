@@ -81,7 +81,7 @@ impl Job for ObserveCells {
 async fn keep_observing(cx: Context, id: CellId, delay: Duration) -> Result<(), DirectoryError> {
     cx.env.clock.pause(delay).await;
     for turn in 0.. {
-        let Some(record) = cx.directory.local_cell(&id)?.filter(cells::is_observed) else { break };
+        let Some(record) = cx.directory.local_cells()?.get(&id).cloned().filter(cells::is_observed) else { break };
         let next = cx.env.clock.now() + USAGE_INTERVAL;
         cells::observe(&cx, &id, &record, turn).await;
         cx.env.clock.pause(next.saturating_duration_since(cx.env.clock.now()).max(POLL_PAUSE)).await;

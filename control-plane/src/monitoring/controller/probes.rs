@@ -75,7 +75,8 @@ async fn keep_probing(cx: Context, client: Client, id: CellId, every: Duration) 
     let mut prober = Prober::new(cx.clone(), client, id.clone(), &first)?;
     prober.routers.next = position * ROUTERS_PER_PROBE;
     // A new cell with the same name has another secret.
-    while cx.directory.local_cell(&id)?.is_some_and(|now| cell::is_routed(&now.state) && now.created == first.created) {
+    let is_probed = |now: &Cell| cell::is_routed(&now.state) && now.created == first.created;
+    while cx.directory.local_cells()?.get(&id).is_some_and(is_probed) {
         let (routers, began) = (cx.expiries.routers(), cx.env.clock.now());
         if routers.is_empty() {
             break;
@@ -106,6 +107,8 @@ struct Prober {
 enum Outcome {
     Good,
     Slow(String),
+    /// A router failed again out of turn. Counting that would charge the error budget more than the router's share of the traffic.
+    StillFailing(String),
     Failed(String),
 }
 
@@ -124,15 +127,20 @@ impl Prober {
     }
 
     async fn round(&mut self, routers: &[SocketAddr]) {
-        let routers = self.routers.choose(routers);
+        let (routers, out_of_turn) = self.routers.choose(routers);
         let outcomes = match self.signer().await {
             Ok(signer) => {
                 let mut rotation = std::mem::take(&mut self.rotation);
-                let routed = join_all(routers.iter().map(|router| self.probe(&signer, *router)));
-                let (routed, direct) = join(routed, self.probe_endpoint(&signer, &mut rotation)).await;
+                let all: Vec<_> = routers.iter().copied().chain(out_of_turn).collect();
+                let routed = join_all(all.iter().map(|router| self.probe(&signer, *router)));
+                let (mut routed, direct) = join(routed, self.probe_endpoint(&signer, &mut rotation)).await;
                 self.rotation = rotation;
-                self.routers.failing = routed.iter().position(|outcomes| has_failed(outcomes)).map(|at| routers[at]);
-                routed.into_iter().flatten().chain(direct).collect()
+                self.routers.failing = routed.iter().position(|outcomes| has_failed(outcomes)).map(|at| all[at]);
+                let repeated = match routed.drain(routers.len()..).flatten().max() {
+                    Some(Outcome::Failed(why)) => Some(Outcome::StillFailing(why)),
+                    Some(_) | None => None,
+                };
+                routed.into_iter().flatten().chain(direct).chain(repeated).collect()
             }
             // The cell runs an older build.
             Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return,
@@ -198,7 +206,12 @@ impl Prober {
         let count = |is: fn(&&Outcome) -> bool| outcomes.iter().filter(is).count() as u64;
         let (failed, slow) =
             (count(|one| matches!(one, Outcome::Failed(_))), count(|one| matches!(one, Outcome::Slow(_))));
-        let requests = outcomes.len() as u64;
+        let repeated = count(|one| matches!(one, Outcome::StillFailing(_)));
+        // The directory recognises an uncounted failure only from format 12, and only in a note without slow requests.
+        let is_recognised =
+            slow + self.unnoted.counts.slow == 0 && self.cx.directory.replica().version() >= format::V12;
+        let uncounted = if is_recognised { repeated } else { 0 };
+        let (requests, failed) = (outcomes.len() as u64 - uncounted, failed + repeated - uncounted);
         for (outcome, count) in [("good", requests - failed - slow), ("slow", slow), ("failed", failed)] {
             metrics::counter!("bulkhead_probe_requests_total", "cell" => self.cell.to_string(), "outcome" => outcome)
                 .increment(count);
@@ -206,11 +219,17 @@ impl Prober {
         self.unnoted.counts = self.unnoted.counts.plus(Counts { requests, failed, slow });
         let short = |text: String| text.chars().take(BREACH_TEXT_MAX).collect::<String>();
         let symptom = match outcomes.into_iter().max() {
-            Some(Outcome::Slow(what) | Outcome::Failed(what)) => Some(short(what)),
+            Some(Outcome::Slow(what) | Outcome::StillFailing(what) | Outcome::Failed(what)) => Some(short(what)),
             Some(Outcome::Good) | None => None,
         };
         if let Some(symptom) = symptom {
-            let cause = self.cx.health.latest.lock().as_ref().and_then(|health| cause(health, &self.cell, failed > 0));
+            let cause = self
+                .cx
+                .health
+                .latest
+                .lock()
+                .as_ref()
+                .and_then(|health| cause(health, &self.cell, failed + repeated > 0));
             (self.unnoted.symptom, self.unnoted.cause) = (Some(symptom), cause.map(short));
         }
         let (now, is_well) = (self.cx.env.clock.now(), self.unnoted.symptom.is_none());
@@ -292,6 +311,23 @@ mod tests {
         prober.round(&routers).await;
         let probed = crate::monitoring::read::probed(&world.cx.directory.local_view(), &prober.cell).expect("readable");
         assert_eq!((probed.breaches[0].failed, prober.routers.failing), (8, Some(routers[0])));
+    }
+
+    #[tokio::test]
+    async fn a_router_that_fails_out_of_turn_continues_the_breach_without_using_the_budget() {
+        let world = World::start().await;
+        assert!(world.cx.directory.reads(format::V12).await);
+        let mut prober = prober(&world, "c1").await;
+        let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
+        (prober.signer, prober.routers.failing) = (Some(Signer::of_probes("secret".into())), Some(routers[2]));
+        prober.round(&routers).await;
+        for (other, failed) in [(Outcome::Good, 8), (Outcome::Slow("slow".into()), 9)] {
+            prober.note(vec![other, Outcome::StillFailing("503".into())]).await;
+            let probed =
+                crate::monitoring::read::probed(&world.cx.directory.local_view(), &prober.cell).expect("readable");
+            let [breach] = &probed.breaches[..] else { panic!("{probed:?}") };
+            assert_eq!((breach.failed, probed.failing), (failed, Some(breach.from)));
+        }
     }
 
     #[tokio::test]

@@ -40,26 +40,24 @@ impl Rotation {
     }
 }
 
-/// Chooses two routers for each round. One failing router is kept until it recovers, so that its failures form one breach.
+/// Chooses two routers for each round.
 #[derive(Debug, Default)]
 pub struct RouterRotation {
     pub next: usize,
+    /// Also probed out of turn until it recovers, so that its failures form one breach.
     pub failing: Option<SocketAddr>,
 }
 
 impl RouterRotation {
-    pub fn choose(&mut self, routers: &[SocketAddr]) -> Vec<SocketAddr> {
-        let mut chosen = Vec::from_iter(self.failing.filter(|router| routers.contains(router)));
-        for router in routers.iter().cycle().skip(self.next % routers.len().max(1)).take(routers.len()) {
-            if chosen.len() == ROUTERS_PER_PROBE {
-                break;
-            }
-            self.next = self.next.wrapping_add(1);
-            if !chosen.contains(router) {
-                chosen.push(*router);
-            }
-        }
-        chosen
+    /// The routers whose turn it is, and the failing router if it is not one of them.
+    pub fn choose(&mut self, routers: &[SocketAddr]) -> (Vec<SocketAddr>, Option<SocketAddr>) {
+        let from_next = routers.iter().copied().cycle().skip(self.next % routers.len().max(1));
+        let mut chosen: Vec<_> = from_next.take(ROUTERS_PER_PROBE).collect();
+        // Two probes through one address would use the same object.
+        chosen.dedup();
+        self.next = self.next.wrapping_add(chosen.len());
+        let out_of_turn = self.failing.filter(|router| routers.contains(router) && !chosen.contains(router));
+        (chosen, out_of_turn)
     }
 }
 
@@ -75,13 +73,14 @@ mod tests {
             (5, None, &[0, 1][..]),
             (5, None, &[2, 3]),
             (5, None, &[4, 0]),
-            (5, Some(all[2]), &[2, 1]),
-            (5, Some(all[2]), &[2, 3]),
+            (5, Some(all[2]), &[1, 2]),
+            (5, Some(all[2]), &[3, 4, 2]),
             (1, Some(all[2]), &[0]),
             (0, None, &[]),
         ] {
             rotation.failing = failing;
-            assert_eq!(rotation.choose(&all[..routers]).iter().map(SocketAddr::port).collect::<Vec<_>>(), expected);
+            let (chosen, out_of_turn) = rotation.choose(&all[..routers]);
+            assert_eq!(chosen.iter().chain(&out_of_turn).map(SocketAddr::port).collect::<Vec<_>>(), expected);
         }
     }
 }

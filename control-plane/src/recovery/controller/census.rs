@@ -11,7 +11,7 @@ use crate::{
     recovery::{
         Keeper,
         rules::{
-            compare::{self, Differences, Held},
+            compare::{self, Differences, Held, Recorded},
             residence::Report,
         },
     },
@@ -79,7 +79,10 @@ impl Keeper {
             // Normally all cells are listed first, because an account missing from one may have moved to another. An empty directory has nothing
             // to lose, and would have to keep the lists of the whole fleet in memory.
             if is_empty {
-                self.settle_all(before, std::mem::take(&mut differing), &mut census).await?;
+                // A scan of `before` would find nothing, but would step over every row that has been imported since.
+                for (id, held) in std::mem::take(&mut differing) {
+                    self.compare_cell(before, &id, held, Recorded::default(), &mut census).await?;
+                }
             }
         }
         self.settle_all(before, differing, &mut census).await?;
@@ -134,13 +137,23 @@ impl Keeper {
         let (recorded, differing) =
             self.directory.long_read(move || Ok((compare::recorded(&*view, &differing)?, differing))).await?;
         for ((id, held), recorded) in differing.into_iter().zip(recorded.into_values()) {
-            let (cell, before, after) = (id.clone(), Arc::clone(before), self.directory.view().await?);
-            let found = self
-                .directory
-                .long_read(move || compare::differences(&cell, &held, &recorded, &*before, &after))
-                .await?;
-            census.has_changed |= self.settle(&id, found, &mut census.conflicts).await?;
+            self.compare_cell(before, &id, held, recorded, census).await?;
         }
+        Ok(())
+    }
+
+    async fn compare_cell(
+        &self,
+        before: &Arc<View>,
+        id: &CellId,
+        held: Held,
+        recorded: Recorded,
+        census: &mut Census,
+    ) -> Result<(), RecoveryError> {
+        let (cell, before, after) = (id.clone(), Arc::clone(before), self.directory.view().await?);
+        let found =
+            self.directory.long_read(move || compare::differences(&cell, &held, &recorded, &*before, &after)).await?;
+        census.has_changed |= self.settle(id, found, &mut census.conflicts).await?;
         Ok(())
     }
 

@@ -145,7 +145,7 @@ async fn deleting_a_key_and_an_account_leaves_tombstones() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_recovery_waits_for_a_large_cell_to_summarise_its_accounts() {
     let world = World::start_unconfirmed().await;
     world.propose(Command::Recover(RecoveryStep::Begin { fleet: FleetId(1), copy: None })).await;
