@@ -27,12 +27,13 @@ pub type Reporter = Arc<dyn Fn(JobState) + Send + Sync>;
 pub struct Kind {
     pub name: &'static str,
     pub runs_unattended: bool,
+    pub stores_dates: bool,
     run: fn(String, Run<String>) -> Outcome,
 }
 
 impl Kind {
     pub const fn of<T: Task>() -> Self {
-        Self { name: T::KIND, runs_unattended: T::RUNS_UNATTENDED, run: run::<T> }
+        Self { name: T::KIND, runs_unattended: T::RUNS_UNATTENDED, stores_dates: T::STORES_DATES, run: run::<T> }
     }
 
     /// Runs the task in the background until the returned guard is dropped or the process stops.

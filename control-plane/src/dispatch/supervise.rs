@@ -175,7 +175,8 @@ impl Supervisor {
                 self.count("process");
                 let (job, kind) = (env.rng.u64(), self.kind.name.to_owned());
                 let _assignment = worker.assign(job, sender);
-                worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second });
+                let sent = Some(env.clock.wall());
+                worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent });
                 tokio::select! {
                     biased;
                     ended = self.forward(states) => ended,

@@ -15,6 +15,8 @@ pub trait Task: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     const KIND: &'static str;
     /// Whether the task continues until its tickets expire when the worker cannot reach the control plane.
     const RUNS_UNATTENDED: bool;
+    /// Whether the task stores dates from the worker's clock. A worker with a fast clock declines such a task.
+    const STORES_DATES: bool = false;
     /// Describes progress, and finally the result. A report replaces any earlier one that has not been delivered.
     type Report: Serialize + DeserializeOwned + Send + 'static;
 

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
 use super::task::TaskError;
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_moves::ticket::Ticket;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct WorkerOrders {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOrder {
-    Start { job: u64, kind: String, task: String, cells: Vec<JobCell>, bytes_per_second: u64 },
+    Start { job: u64, kind: String, task: String, cells: Vec<JobCell>, bytes_per_second: u64, sent: Option<Timestamp> },
     Renew { job: u64, cells: Vec<JobCell> },
     Stop { job: u64 },
 }

@@ -37,6 +37,8 @@ pub const BYTES_REPORTED_EVERY: Duration = Duration::from_millis(500);
 pub const WRITE_RETRY_PAUSE_FIRST: Duration = Duration::from_secs(1);
 /// Purged accounts that are looked up in the target one by one. With more, the whole target is listed first.
 pub const PURGES_WITHOUT_LISTING_MAX: usize = 64;
+/// Delay before a purge is recorded again. Must exceed the lifetime of a ticket plus the duration of an upload.
+pub const PURGE_REPEATED_AFTER: Duration = super::workers::TICKET_LIFETIME.saturating_mul(2);
 
 /// Backups and restores that run at once, for each connected worker. Each backup holds a pack and an index in memory.
 pub const BACKUPS_AT_ONCE: usize = 2;

@@ -23,6 +23,9 @@ pub const UNATTENDED_AFTER: Duration = Duration::from_secs(5);
 pub const DOWN_AFTER: Duration = Duration::from_secs(7);
 const _: () = assert!(UNATTENDED_AFTER.as_secs() + POLL_WAIT.as_secs() < DOWN_AFTER.as_secs());
 
+/// How far a worker's clock may be ahead of the leader's if it stores dates. Includes the time to deliver an order.
+pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
+
 pub const ORDERS_PER_POLL: usize = 256;
 /// A worker that leaves more orders unacknowledged is disconnected.
 pub const ORDERS_QUEUED_MAX: usize = 1 << 18;

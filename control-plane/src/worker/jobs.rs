@@ -6,8 +6,11 @@ use crate::{
         task::TaskError,
         wire::{JobCell, JobOrder, JobReports, JobState},
     },
-    limits::workers::{REPORT_BATCH_BYTES, REPORT_BYTES_MAX, REPORTS_PER_BATCH, TICKET_LIFETIME, UNATTENDED_AFTER},
+    limits::workers::{
+        CLOCK_AHEAD_MAX, REPORT_BATCH_BYTES, REPORT_BYTES_MAX, REPORTS_PER_BATCH, TICKET_LIFETIME, UNATTENDED_AFTER,
+    },
 };
+use bulkhead_model::Timestamp;
 use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{Env, client::Client};
 use parking_lot::Mutex;
@@ -61,15 +64,15 @@ impl Jobs {
         state.contact = Some(now);
         for order in orders {
             match order {
-                JobOrder::Start { job, kind, task, cells, bytes_per_second } => {
-                    if let Some(kind) = self.kinds.iter().find(|known| known.name == kind) {
-                        state.running.insert(job, self.start(job, (*kind, task), cells, bytes_per_second));
-                    } else {
-                        let why = format!("the worker's build does not support {kind} jobs");
+                JobOrder::Start { job, kind, task, cells, bytes_per_second, sent } => match self.accept(&kind, sent) {
+                    Ok(kind) => {
+                        state.running.insert(job, self.start(job, (kind, task), cells, bytes_per_second));
+                    }
+                    Err(why) => {
                         state.unsent.insert(job, JobState::Failed(TaskError::Declined(why)));
                         self.reported.notify_one();
                     }
-                }
+                },
                 JobOrder::Renew { job, cells } => {
                     let Some(running) = state.running.get_mut(&job) else { continue };
                     running.renewed = now;
@@ -81,6 +84,16 @@ impl Jobs {
                 }
             }
         }
+    }
+
+    /// Fails with the reason for declining a job.
+    fn accept(&self, name: &str, sent: Option<Timestamp>) -> Result<Kind, String> {
+        let kind = self.kinds.iter().find(|known| known.name == name);
+        let kind = kind.ok_or_else(|| format!("the worker's build does not support {name} jobs"))?;
+        if kind.stores_dates && sent.is_some_and(|sent| self.env.clock.wall() > sent.plus(CLOCK_AHEAD_MAX)) {
+            return Err("the worker's clock is ahead of the control plane's; synchronize the clocks".into());
+        }
+        Ok(*kind)
     }
 
     fn start(self: &Arc<Self>, job: u64, (kind, task): (Kind, String), cells: Vec<JobCell>, rate: u64) -> Running {

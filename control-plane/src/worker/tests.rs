@@ -11,9 +11,10 @@ use crate::{
         wire::{JobOrder, JobState, WorkerPoll},
     },
     http::access::Tokens,
-    limits::workers::{DOWN_AFTER, TICKET_LIFETIME, TICKET_RENEWAL, UNATTENDED_AFTER},
+    limits::workers::{CLOCK_AHEAD_MAX, DOWN_AFTER, TICKET_LIFETIME, TICKET_RENEWAL, UNATTENDED_AFTER},
     routing::publisher::Publisher,
     testing::{self, ADMIN, MACHINE, World},
+    transfers::backups::task::BackUp,
     workers::endpoints,
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -44,6 +45,7 @@ struct Locate<const UNATTENDED: bool>;
 impl<const UNATTENDED: bool> Task for Locate<UNATTENDED> {
     const KIND: &'static str = if UNATTENDED { "unattended" } else { "attended" };
     const RUNS_UNATTENDED: bool = UNATTENDED;
+    const STORES_DATES: bool = BackUp::STORES_DATES;
     type Report = u64;
 
     fn run(self, run: Run<u64>) -> BoxFuture<'static, Result<u64, TaskError>> {
@@ -143,6 +145,17 @@ async fn a_declined_job_goes_to_another_worker() {
 }
 
 #[tokio::test]
+async fn a_worker_with_a_fast_clock_declines_jobs_that_store_dates() {
+    let fleet = Fleet::start().await;
+    let latest = fleet.world.cx.env.clock.wall().plus(CLOCK_AHEAD_MAX).0;
+    fleet.add_worker(latest + 1, "eu", KINDS).await;
+    let refused = fleet.job(&["c2"]).next().await;
+    assert!(matches!(&refused, Err(Failure::Transient(why)) if why.contains("clock is ahead")), "{refused:?}");
+    fleet.add_worker(latest, "eu", KINDS).await;
+    assert_eq!(fleet.job(&["c2"]).next().await, Ok(Update::Progress(latest)));
+}
+
+#[tokio::test]
 async fn only_the_workers_token_obtains_jobs_and_it_opens_nothing_else() {
     let fleet = Fleet::start().await;
     let refusal = async |token: &str, path: &str| {
@@ -183,6 +196,7 @@ async fn without_a_leader_only_unattended_jobs_continue_until_their_tickets_expi
         task: "null".into(),
         cells: Vec::new(),
         bytes_per_second: 1,
+        sent: None,
     };
     let stopped_after = async |time: Duration| {
         advance(time).await;

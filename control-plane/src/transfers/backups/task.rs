@@ -58,6 +58,7 @@ pub struct Written {
 impl Task for BackUp {
     const KIND: &'static str = "back-up";
     const RUNS_UNATTENDED: bool = true;
+    const STORES_DATES: bool = true;
     type Report = Report<Written>;
 
     fn run(self, run: Run<Self::Report>) -> Running<Written> {

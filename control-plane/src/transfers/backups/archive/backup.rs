@@ -1,7 +1,7 @@
 //! The control plane's part of a backup: chooses the chain, pins its follower, and confirms the [writer](super::writer)'s result.
 
 use super::{Archive, BackupError, Chain, ChainHandle, Note, days};
-use crate::context::progress::BackupProgress;
+use crate::{context::progress::BackupProgress, limits::workers::CLOCK_AHEAD_MAX};
 use bulkhead_model::{Timestamp, api::control_plane::BackupPoint};
 use bulkhead_moves::{Link, backup, call::Call};
 use bulkhead_service::fail_point::FailPoint;
@@ -58,12 +58,16 @@ pub async fn back_up(archive: &Archive, source: &Source, write: Write<'_>) -> Re
     add(archive, Chain::new(archive, account, name), write).await
 }
 
-/// Succeeds only if the backup that the worker reports is new, and is in the target.
+/// Succeeds only if the backup that the worker reports is new, is not dated in the future, and is in the target.
 async fn add(archive: &Archive, chain: Chain, write: Write<'_>) -> Result<BackupPoint, BackupError> {
     chain.check_usable()?;
     let handle = archive.handle(&chain);
     drop(chain);
     let point = write(handle.clone()).await?;
+    if point.at > archive.env.clock.wall().plus(CLOCK_AHEAD_MAX) {
+        let why = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
+        return Err(BackupError::Unavailable(why.into()));
+    }
     let stored = Chain::load(archive, handle.account, handle.name).await?;
     if point.index as usize >= handle.indexes && stored.points().contains(&point) {
         return Ok(point);

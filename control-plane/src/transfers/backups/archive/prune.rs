@@ -26,7 +26,7 @@ impl Archive {
             return Ok(());
         }
         let chain = Chain::load(self, account, current.to_owned()).await?;
-        let verified = match chain.check_usable() {
+        let verified = match chain.check_complete(self).await {
             Ok(()) => verify(self.handle(&chain)).await,
             unusable => unusable,
         };

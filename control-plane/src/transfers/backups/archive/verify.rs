@@ -2,7 +2,7 @@
 
 use super::{
     Archive, BackupError, Chain, Note,
-    chain::{Pack, damaged, read},
+    chain::{damaged, read},
 };
 use crate::limits::backups::SUMMARIES_AT_ONCE;
 use bulkhead_moves::call::Blob;
@@ -17,13 +17,24 @@ impl Chain {
         self.damage.clone().map_or(Ok(()), Err)
     }
 
-    /// # Errors
-    /// [`BackupError::Damaged`] if the chain cannot be restored.
-    pub async fn verify(&self, archive: &Archive) -> Result<(), BackupError> {
-        self.verify_files(archive).await?;
+    /// Checks that the chain has a backup, and that no file is missing or too short. Reads only the last byte of each file, so it can run in any region.
+    pub(super) async fn check_complete(&self, archive: &Archive) -> Result<(), BackupError> {
+        self.check_usable()?;
         if self.points().is_empty() {
             return Err(BackupError::Damaged { file: self.path.clone(), why: "incomplete".into() });
         }
+        let indexes = (0..).zip(&self.summaries).map(|(number, (summary, front))| {
+            verify_length(archive, self.index(number), front + summary.pages.iter().sum::<u64>()).boxed()
+        });
+        let packs = self.packs().map(|pack| verify_length(archive, self.pack(&pack.name), pack.len).boxed());
+        let checks: Vec<_> = indexes.chain(packs).collect();
+        stream::iter(checks).buffered(SUMMARIES_AT_ONCE).try_collect().await
+    }
+
+    /// # Errors
+    /// [`BackupError::Damaged`] if a page or chunk cannot be read.
+    pub async fn verify(&self, archive: &Archive) -> Result<(), BackupError> {
+        self.verify_files(archive).await?;
         // Object lock or missing permissions can make a removal fail every day. The chunks are read only once.
         if self.has(Note::Verified) { Ok(()) } else { self.verify_chunks(archive).await }
     }
@@ -34,15 +45,9 @@ impl Chain {
         let pages = (1..)
             .zip(self.pages())
             .map(|(step, place)| self.page(archive, step, place).map(|page| page.map(drop)).boxed());
-        let packs = self.packs().map(|pack| self.verify_length(archive, pack).boxed());
+        let packs = self.packs().map(|pack| verify_length(archive, self.pack(&pack.name), pack.len).boxed());
         let checks: Vec<_> = pages.chain(packs).collect();
         stream::iter(checks).buffered(SUMMARIES_AT_ONCE).try_collect().await
-    }
-
-    async fn verify_length(&self, archive: &Archive, pack: &Pack) -> Result<(), BackupError> {
-        let file = self.pack(&pack.name);
-        let last = read(archive, &file, pack.len.saturating_sub(1)..pack.len).await?;
-        if last.is_empty() { Err(damaged(&file)) } else { Ok(()) }
     }
 
     /// Authenticates every chunk that a page refers to.
@@ -64,4 +69,9 @@ impl Chain {
         }
         Ok(())
     }
+}
+
+async fn verify_length(archive: &Archive, file: String, len: u64) -> Result<(), BackupError> {
+    let last = read(archive, &file, len.saturating_sub(1)..len).await?;
+    if last.is_empty() { Err(damaged(&file)) } else { Ok(()) }
 }

@@ -8,15 +8,15 @@ use crate::{
         format::V12,
         keys, read,
     },
-    limits::backups::PURGES_WITHOUT_LISTING_MAX,
+    limits::backups::{PURGE_REPEATED_AFTER, PURGES_WITHOUT_LISTING_MAX},
     transfers::backups::{
         archive::{Archive, BackupError, Note},
         command::BackupCommand,
     },
 };
-use bulkhead_model::{AccountId, FleetId};
+use bulkhead_model::{AccountId, FleetId, Timestamp};
 use bulkhead_replica::Reader;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// # Errors
 /// When the directory cannot be read, or has no fleet id yet.
@@ -80,12 +80,19 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
 pub struct Purges {
     tombstones: Tracker,
     pending: BTreeSet<AccountId>,
+    /// When to record each purge once more. An unreachable worker may still add a chain, which would hide the first record.
+    repeats: BTreeMap<AccountId, Timestamp>,
     target: String,
 }
 
 impl Default for Purges {
     fn default() -> Self {
-        Self { tombstones: Tracker::new(keys::META, keys::TOMBSTONES), pending: BTreeSet::new(), target: String::new() }
+        Self {
+            tombstones: Tracker::new(keys::META, keys::TOMBSTONES),
+            pending: BTreeSet::new(),
+            repeats: BTreeMap::new(),
+            target: String::new(),
+        }
     }
 }
 
@@ -96,12 +103,17 @@ impl Purges {
         if std::mem::replace(&mut self.target, target.to.clone()) != target.to {
             self.tombstones.reset();
         }
+        let now = cx.env.clock.wall();
+        self.pending.extend(self.repeats.iter().filter(|(_, due)| **due <= now).map(|(account, _)| *account));
+        self.repeats.retain(|_, due| *due > now);
         self.tombstones.update(&cx.directory, |change| {
             // The other tombstones are those of buckets and keys.
             if let Change::Row { key, value: Some(_) } = change
                 && !key.contains(&b'/')
             {
-                self.pending.insert(read::text_id("a tombstone", key)?);
+                let account = read::text_id("a tombstone", key)?;
+                self.pending.insert(account);
+                self.repeats.insert(account, now.plus(PURGE_REPEATED_AFTER));
             }
             Ok(())
         })?;

@@ -166,6 +166,28 @@ async fn an_expired_chain_is_removed_only_when_a_newer_one_has_been_read_back() 
 }
 
 #[tokio::test]
+async fn expired_chains_stay_if_the_leader_finds_damage_that_the_worker_does_not_report() {
+    let cases: [fn(&Setup, &BackupPoint); 5] = [
+        |setup, new| fs::write(setup.index(new).with_file_name("damaged"), "").expect("writable"),
+        |setup, new| fs::write(setup.index(new).with_file_name("00000001.index"), "").expect("writable"),
+        |setup, new| Damage::Delete.apply(&setup.index(new)),
+        |setup, new| Damage::Truncate.apply(&setup.index(new)),
+        |setup, new| Damage::Delete.apply(&setup.pack(new)),
+    ];
+    for (case, damage) in cases.into_iter().enumerate() {
+        let mut setup = Setup::new().await;
+        (setup.target.full_days, setup.target.keep_days) = (0, 0);
+        let archive = setup.open().await;
+        let old = setup.back_up(&archive, "a").await.expect("backed up");
+        let new = setup.back_up(&archive, "b").await.expect("backed up");
+        damage(&setup, &new);
+        let pruned = archive.prune(account(), &new.chain, |_| async { Ok(()) }).await;
+        assert!(matches!(pruned, Err(BackupError::Damaged { .. })), "case {case}: {pruned:?}");
+        assert_eq!(chain_names(&archive).await, [old.chain, new.chain]);
+    }
+}
+
+#[tokio::test]
 async fn an_account_counts_as_purged_until_it_is_backed_up_again() {
     let setup = Setup::new().await;
     let archive = setup.open().await;

@@ -5,6 +5,7 @@ mod cell;
 mod chains;
 mod damage;
 mod owner;
+mod purges;
 mod s3;
 mod workers;
 

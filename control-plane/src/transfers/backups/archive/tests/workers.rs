@@ -4,7 +4,7 @@ use super::{Setup, account, chain_names};
 use crate::{
     dispatch::task::TaskError,
     transfers::backups::{
-        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup},
+        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup, days},
         task::{RestoreAccount, VerifyChain},
     },
 };
@@ -65,6 +65,18 @@ async fn a_reported_backup_counts_only_if_it_is_new_and_in_the_target() {
         let ended = backup::back_up(&archive, &setup.source, &|_| ready(Ok(reported.clone())).boxed()).await;
         assert!(matches!(ended, Err(BackupError::Unavailable(_))), "{ended:?}");
     }
+}
+
+#[tokio::test]
+async fn a_backup_that_is_dated_in_the_future_does_not_count() {
+    let (setup, archive, first, _) = with_one_backup().await;
+    let write = |chain| {
+        setup.pass(days(1));
+        setup.write(&archive, chain).inspect(|_| setup.env.clock.set_wall(first.at)).boxed()
+    };
+    let ended = backup::back_up(&archive, &setup.source, &write).await;
+    assert!(matches!(&ended, Err(BackupError::Unavailable(why)) if why.contains("future")), "{ended:?}");
+    assert_eq!(setup.back_up(&archive, "b").await.expect("backed up").chain, first.chain);
 }
 
 #[tokio::test]
