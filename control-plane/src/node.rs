@@ -35,7 +35,7 @@ use crate::{
     transfers::{
         backups::controller::{Backups, damage::RepairObjects},
         moves::controller::Movers,
-        replication::controller::Replicators,
+        replication,
         standbys::controller::workers::Standbys,
     },
     workers::controller::TrackWorkers,
@@ -328,7 +328,7 @@ fn start_jobs(
     cx.control_pool(Standbys::new(inspections));
     cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
-    cx.control_pool(Replicators::default());
+    replication::controller::start(cx);
     cx.control_cells(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {

@@ -410,7 +410,7 @@ async fn a_ticket_opens_only_the_route_of_transfers() {
     let (node, moves) = (Node::formed().await, format!("{ACCOUNT}/move"));
     let (account, expires) = ("100000000001".parse().expect("an id"), bulkhead_model::Timestamp(u64::MAX));
     let key = TicketKey::new(&node.admin.identity.cell, &Token::new(TOKEN).expect("long enough"));
-    let ticket = key.issue(&Claims { account, grant: Grant::SendReplicas, peer: None, expires });
+    let ticket = key.issue(&Claims { account, grant: Grant::SendReplicas { job: 0 }, peer: None, expires });
     for (request, expected) in [
         (Request::post(&moves), StatusCode::OK),
         (Request::delete(ACCOUNT), StatusCode::UNAUTHORIZED),

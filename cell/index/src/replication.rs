@@ -145,7 +145,13 @@ pub enum ReplicationCommand {
     OpenUnsent { account: bulkhead_model::AccountId },
     /// Moves a version from that hidden bucket into its own. Does nothing if it is not kept any more.
     MergeUnsent { bucket: BucketId, id: String },
+    /// Increments the account's [`LatestJob`].
+    BeginJob { account: AccountId },
 }
+
+/// The number of an account's latest replication job in this cell. Tickets with a lower number are refused.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LatestJob(pub u64);
 
 /// Objects are in their stored format, with this cell's ids of blobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

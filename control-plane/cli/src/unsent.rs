@@ -38,6 +38,8 @@ pub struct Unsent {
     #[arg(long, conflicts_with = "abandon")]
     bucket: Option<String>,
     /// Download the unsent versions to this directory, decrypted.
+    ///
+    /// The data passes through the control plane, even outside the account's allowed regions.
     #[arg(long, value_name = "DIRECTORY", group = "action")]
     download: Option<PathBuf>,
     /// Write the unsent versions back to their buckets.

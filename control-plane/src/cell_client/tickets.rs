@@ -143,7 +143,8 @@ mod tests {
     async fn a_cached_key_survives_an_outage_but_not_its_cell() {
         let (world, cell): (_, CellId) = (World::start().await, "c1".parse().expect("a label"));
         let (cells, account) = (&world.cx.cells, AccountId::PROBE);
-        let access = Access { cell: cell.clone(), account, grant: Grant::SendReplicas, peer: Some(cell.clone()) };
+        let access =
+            Access { cell: cell.clone(), account, grant: Grant::SendReplicas { job: 0 }, peer: Some(cell.clone()) };
         let verifier = TicketKey::new(&cell, &Token::new(ADMIN).expect("long enough"));
         let refreshed_peer = async |key: Option<PublicKey>, is_down: bool| {
             world.cell.lock().public_key = key;

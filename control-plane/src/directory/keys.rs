@@ -116,6 +116,7 @@ pub const REMOVED_HOSTS: &str = "removed-host/";
 pub const ACME: &str = "acme/";
 /// Prefix of the keys of [`worker`]. Since version 12.
 pub const WORKERS: &str = "worker/";
+pub const STALLED_REPLICATION_KEY: &[u8] = b"stalled-replication";
 
 const fn family(index: u8, name: &'static str) -> Family {
     Family { index, name, large_values: false }

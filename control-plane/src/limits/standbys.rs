@@ -22,6 +22,8 @@ pub const REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 pub const IN_SYNC_OLD: Duration = Duration::from_secs(5 * 60);
 /// Pages of unsent changes that the directory keeps of one failover. Further changes are only counted.
 pub const UNSENT_PAGES_MAX: u32 = 400;
+/// Attempts to copy one page of unsent writes. A node can forget a message before the leader has confirmed it.
+pub const RESCUE_PAGE_TRIES: usize = 2;
 /// Pause after a pass that could not copy all unsent versions from a deposed cell.
 pub const RESCUE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Unsent versions that may be given up with one request.
@@ -40,6 +42,10 @@ pub const REGIONS_MAX: usize = 16;
 
 /// Interval at which a replication job asks for new versions.
 pub const QUEUES_LOOK: Duration = Duration::from_secs(2);
+/// Accounts with stalled replication that `health` lists. The others are only counted.
+pub const STALLS_LISTED_MAX: usize = 10;
+/// Characters of each one's error that the directory stores.
+pub const STALL_REASON_CHARS_MAX: usize = 500;
 /// Destination buckets that a job may learn of from queued versions, in addition to those that its cell lists.
 pub const UNLISTED_DESTINATIONS_MAX: usize = 1_024;
 /// Queues of one account that are worked on at once, and versions of one queue.

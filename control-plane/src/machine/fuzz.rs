@@ -17,7 +17,7 @@ use crate::{
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             rollout::{BuildRollout, Proofs},
             setting::SettingsVersion,
-            workers::WorkerRecord,
+            workers::{StalledReplication, WorkerRecord},
         },
     },
     hosts::record::Invitation,
@@ -41,7 +41,7 @@ pub fn directory_records(input: &[u8]) {
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
         HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
         Envelope<MoveCommand>, Envelope<HostCommand>, Envelope<RolloutCommand>, Envelope<StandbyCommand>, Envelope<BackupCommand>, Envelope<DisasterCommand>,
-        AcmeRecord, Envelope<AcmeCommand>, WorkerRecord, Envelope<WorkerCommand>,
+        AcmeRecord, Envelope<AcmeCommand>, WorkerRecord, StalledReplication, Envelope<WorkerCommand>,
     }
 }
 

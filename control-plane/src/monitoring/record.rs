@@ -35,6 +35,8 @@ impl Probed {
         let is_fresh = at <= self.at.plus(PROBES_FRESH);
         let open = self.breaches.last_mut().filter(|last| last.to == self.at && is_fresh);
         let Counts { failed, slow, .. } = counts;
+        // A symptom without failed or slow requests comes from a router that was probed out of turn.
+        let is_failing = failed > 0 || (symptom.is_some() && slow == 0);
         match (symptom, open) {
             (None, _) => {}
             (Some(symptom), None) => self.breaches.push(Breach { from: at, to: at, failed, slow, symptom, cause }),
@@ -48,7 +50,7 @@ impl Probed {
                 open.cause = open.cause.take().filter(|_| !is_of_cell).or(cause);
             }
         }
-        self.failing = (failed > 0).then(|| self.failing.filter(|_| is_fresh).unwrap_or(at));
+        self.failing = is_failing.then(|| self.failing.filter(|_| is_fresh).unwrap_or(at));
         self.at = at;
         self.forget(window_start(at));
     }

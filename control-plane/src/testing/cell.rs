@@ -65,7 +65,7 @@ pub struct FakeCell {
     pub failed: u64,
     /// What the cell holds; `None` if its build cannot list that.
     pub held: Option<Held>,
-    /// How long the next sum of the holdings takes.
+    /// How long the next sum of the holdings takes. The time is skipped, which requires a single-threaded runtime.
     pub sum_takes: std::time::Duration,
     /// If set, the response to every call.
     pub broken: Option<StatusCode>,
@@ -132,7 +132,12 @@ async fn public_key(State(cell): State<Shared>) -> Result<axum::Json<PublicKey>,
 
 async fn holdings(State(cell): State<Shared>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
     let takes = std::mem::take(&mut cell.lock().sum_takes);
-    tokio::time::sleep(takes).await;
+    // Small steps let other calls finish before their deadlines.
+    for _ in 0..takes.as_millis() {
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_millis(1)).await;
+        tokio::time::resume();
+    }
     let cell = cell.lock();
     if let Some(status) = cell.broken {
         return Err(status);

@@ -25,6 +25,9 @@ pub fn run(set: &mut ChangeSet<'_>, command: WorkerCommand) -> Decision {
             set.delete(keys::META, keys::worker(&name));
             set.note_change_of(name);
         }
+        WorkerCommand::NoteStalledReplication(stalled) => {
+            set.put(keys::META, keys::STALLED_REPLICATION_KEY.to_vec(), &stalled);
+        }
     }
     Ok(Done::Ok)
 }

@@ -223,6 +223,8 @@ pub enum Call {
     ReplicationSources {
         after: Option<AccountId>,
     },
+    /// Revokes the tickets of the account's replication jobs. Returns the number for the next job, a `u64`.
+    BeginReplication,
 }
 
 impl Call {
@@ -272,6 +274,7 @@ impl Call {
             | Self::RestoreObject(_)
             | Self::KeepRegion
             | Self::Queues
+            | Self::BeginReplication
             | Self::ReplicationSources { .. }
             | Self::Queued { .. }
             | Self::Deliver { .. }
@@ -471,7 +474,8 @@ impl Failure {
 }
 
 pub fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_extend(message, Vec::new()).expect("plain data, and a vector takes all of it").into()
+    // `to_extend` would copy a chunk byte by byte when an unoptimised crate calls this function.
+    postcard::to_stdvec(message).expect("plain data, and a vector takes all of it").into()
 }
 
 /// # Errors

@@ -60,6 +60,8 @@ pub enum DamageCall {
     Searched { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
     /// Returns for each name the id to look up among the inline bodies that a backup stores beside this page.
     FindBodies { page: Bytes, names: Vec<ChunkName> },
+    /// Returns whether [`Self::Read`] would return the chunk.
+    Has(ChunkName),
 }
 
 impl Chunk {

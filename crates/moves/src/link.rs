@@ -96,6 +96,14 @@ impl Link {
         }
     }
 
+    /// Sends [`Call::BeginReplication`]. Returns 0 for a cell that is too old to accept tickets.
+    pub async fn begin_replication(&self) -> Result<u64, Failure> {
+        match self.on_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await {
+            Err(failure) if failure.is_unreadable() => Ok(0),
+            answer => answer,
+        }
+    }
+
     /// Reads the chunk of a blob that has this index and length.
     pub async fn chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, Failure> {
         self.call(&Call::ReadChunk { blob, index, len }).await

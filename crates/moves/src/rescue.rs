@@ -6,7 +6,7 @@
 use crate::{
     Link, Pace,
     call::{self, Blob, Failure},
-    limits::RESCUES_AT_ONCE,
+    limits::{CALL_TIMEOUT, RESCUES_AT_ONCE},
     transfer,
 };
 use bulkhead_model::Timestamp;
@@ -99,19 +99,37 @@ impl Rescue<'_> {
         Ok(Some(lacking))
     }
 
-    /// Copies every version that only the deposed cell has. Returns how many could not be copied and why the first one failed, if any did.
+    /// Returns the candidates that no node of the serving cell has received.
+    ///
+    /// # Errors
+    /// When the cell does not answer.
+    pub async fn unconfirmed(&self, candidates: Vec<Candidate>) -> Result<Vec<Candidate>, Failure> {
+        let mut lacking: Vec<Candidate> = self.home.call(&Call::Lacking(candidates).into()).await?;
+        if lacking.is_empty() {
+            return Ok(lacking);
+        }
+        // A consumed message is known only to the node that stored it.
+        let call = Call::Lacking(lacking.clone()).into();
+        for answer in self.home.call_all::<Vec<Candidate>>(&call, CALL_TIMEOUT).await {
+            match answer {
+                Ok(on_node) => lacking.retain(|one| on_node.contains(one)),
+                Err(error) => tracing::debug!(%error, "a node did not confirm unsent writes"),
+            }
+        }
+        Ok(lacking)
+    }
+
+    /// Copies the next page of versions that only the deposed cell has. Returns how many could not be copied and why the first one failed, if any did.
     ///
     /// # Errors
     /// When a cell does not answer.
-    pub async fn run(mut self, pace: &Pace) -> Result<Option<(u64, String)>, Failure> {
-        let mut failed = None;
-        while let Some(lacking) = self.lacking().await? {
-            let links = (self.deposed, self.home);
-            let copies: Vec<_> = lacking.into_iter().map(|one| copy(links, one, pace).boxed()).collect();
-            let outcomes: Vec<_> = stream::iter(copies).buffered(RESCUES_AT_ONCE).collect().await;
-            for why in outcomes.into_iter().filter_map(Result::err) {
-                failed.get_or_insert((0, why)).0 += 1;
-            }
+    pub async fn copy_page(mut self, pace: &Pace) -> Result<Option<(u64, String)>, Failure> {
+        let (lacking, mut failed) = (self.lacking().await?.unwrap_or_default(), None);
+        let links = (self.deposed, self.home);
+        let copies: Vec<_> = lacking.into_iter().map(|one| copy(links, one, pace).boxed()).collect();
+        let outcomes: Vec<_> = stream::iter(copies).buffered(RESCUES_AT_ONCE).collect().await;
+        for why in outcomes.into_iter().filter_map(Result::err) {
+            failed.get_or_insert((0, why)).0 += 1;
         }
         Ok(failed)
     }

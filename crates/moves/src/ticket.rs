@@ -42,7 +42,7 @@ impl PublicKey {
 pub enum Grant {
     Export { follower: String },
     Import { began: Epoch },
-    SendReplicas,
+    SendReplicas { job: u64 },
     ReceiveReplicas,
     Backup { follower: String },
     Restore { began: Epoch },
@@ -62,7 +62,9 @@ impl Grant {
         match call {
             Call::Status => true,
             Call::Sum | Call::Prove => exports || imports || backs_up || restores,
-            Call::ReadChunk { .. } => exports || backs_up || matches!(self, Self::SendReplicas | Self::SendUnsent),
+            Call::ReadChunk { .. } => {
+                exports || backs_up || matches!(self, Self::SendReplicas { .. } | Self::SendUnsent)
+            }
             Call::WriteChunk { .. } | Call::Commit { .. } => imports || restores || stores_objects,
             Call::Export { follower, .. }
             | Call::ExportProven { follower, .. }
@@ -80,7 +82,7 @@ impl Grant {
             Call::RestoreSealed { began, .. } => *self == Self::Restore { began: *began },
             Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
             Call::Queues | Call::Queued { .. } | Call::Settle { .. } | Call::ReadFlattened { .. } => {
-                *self == Self::SendReplicas
+                matches!(self, Self::SendReplicas { .. })
             }
             Call::Deliver { .. } => *self == Self::ReceiveReplicas,
             Call::Rescue(
@@ -97,6 +99,7 @@ impl Grant {
             | Call::ProvenOrder { .. }
             | Call::ActivateOutdated { .. }
             | Call::BeginSeries { .. }
+            | Call::BeginReplication
             | Call::Drop { .. }
             | Call::Forget { .. }
             | Call::ProvenForget { .. }
@@ -115,7 +118,7 @@ impl Grant {
             | Call::IsProvisional
             | Call::PutBack { .. }
             | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
-            | Call::Damage(DamageCall::Searched { .. })
+            | Call::Damage(DamageCall::Searched { .. } | DamageCall::Has(_))
             | Call::Rescue(rescue::Call::List { .. } | rescue::Call::Merge { .. } | rescue::Call::Download { .. }) => {
                 false
             }
@@ -174,6 +177,8 @@ pub enum TicketError {
     Invalid,
     #[error("the ticket has expired; check that the worker can reach the control plane, and that all clocks are right")]
     Expired,
+    #[error("the ticket was revoked because a newer job has begun")]
+    Revoked,
     #[error("the ticket is for another account")]
     OtherAccount,
     #[error("the ticket does not allow this call")]

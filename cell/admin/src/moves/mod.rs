@@ -87,7 +87,7 @@ pub struct Moves {
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     arrivals: Arc<Arrivals>,
     pub(crate) holders: Arc<damage::holders::Search>,
-    rescued: rescue::messages::Rescued,
+    rescued: rescue::rescued::Rescued,
 }
 
 /// The next page for a follower, and the state that it was read from.
@@ -103,7 +103,7 @@ impl Moves {
     /// `fleet_token` protects secrets in transit only if a call has the admin token and no peer, which older cells and control planes require.
     pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
         Self {
-            rescued: rescue::messages::Rescued::default(),
+            rescued: rescue::rescued::Rescued::default(),
             cell,
             key: TransferKey::new(fleet_token),
             ticket_account: None,
@@ -204,6 +204,7 @@ impl Moves {
             }
             Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
             Call::KeepRegion => encode(self.keep_region(account).await),
+            Call::BeginReplication => encode(self.begin_replication(account).await),
             Call::Queues => encode(self.queues(account).await),
             Call::ReplicationSources { after } => encode(self.replication_sources(after).await),
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),

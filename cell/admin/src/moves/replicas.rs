@@ -100,6 +100,17 @@ impl Moves {
         Ok(self.cell.env.tasks.blocking(list).await??)
     }
 
+    pub(super) async fn begin_replication(&self, account: AccountId) -> Result<u64, MoveError> {
+        // After this linearizable read, the node knows the current format of its group.
+        self.cell.index.read(self.deadline()).await?;
+        if self.cell.index.replica().version() < format::V14 {
+            return Ok(0);
+        }
+        self.execute(Command::Replica(ReplicationCommand::BeginJob { account })).await?;
+        let view = self.cell.index.read(self.deadline()).await?;
+        Ok(keys::meta::replication_job(account).get(view.reader())?.unwrap_or_default().0)
+    }
+
     pub(super) async fn replication_sources(&self, after: Option<AccountId>) -> Result<Sources, MoveError> {
         Ok(self.read(move |view| Ok(sources::page(view, after)?)).await?.0)
     }

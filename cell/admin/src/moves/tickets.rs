@@ -103,6 +103,9 @@ impl Moves {
             if !grant.allows(&call) {
                 return Err(TicketError::NotGranted.into());
             }
+            if self.is_revoked(account, grant, &call).await? {
+                return Err(TicketError::Revoked.into());
+            }
             if !self.stays_within(account, &call).await? {
                 return Err(TicketError::NotOwned.into());
             }
@@ -122,6 +125,17 @@ impl Moves {
             }
             call => call,
         })
+    }
+
+    async fn is_revoked(&self, account: AccountId, grant: &Grant, call: &Call) -> Result<bool, MoveError> {
+        let Grant::SendReplicas { job } = grant else { return Ok(false) };
+        // A node that lags may answer polls and chunk reads, but must not hand out or settle versions.
+        let view = if matches!(call, Call::Queued { .. } | Call::Settle { .. }) {
+            self.cell.index.read(self.deadline()).await?
+        } else {
+            self.cell.index.local()
+        };
+        Ok(keys::meta::replication_job(account).get(view.reader())?.is_some_and(|latest| latest.0 > *job))
     }
 
     async fn stays_within(&self, account: AccountId, call: &Call) -> Result<bool, MoveError> {

@@ -14,7 +14,7 @@ use crate::{
     keys::{self, Row, objects, versions::Kind},
     notification::{Kind::ReplicationFailed, ObjectEvent},
     record::{BucketId, Object},
-    replication::{self, Received, ReplicationCommand, Settlement, Status},
+    replication::{self, LatestJob, Received, ReplicationCommand, Settlement, Status},
     version::{Marker, Marks, Version, VersionId, VersionName},
 };
 use bulkhead_model::Timestamp;
@@ -45,6 +45,11 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicationCommand) -> Decisio
         }
         ReplicationCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
         ReplicationCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
+        ReplicationCommand::BeginJob { account } => {
+            let row = keys::meta::replication_job(account);
+            let LatestJob(latest) = draft.get(&row)?.unwrap_or_default();
+            draft.put(row, &LatestJob(latest + 1));
+        }
     }
     Ok(Done::Ok)
 }

@@ -135,6 +135,7 @@ impl Record for Envelope {
                 ReplicationCommand::Receive {
                     version: Received::Unsent { .. } | Received::RestoredShared { .. }, ..
                 }
+                | ReplicationCommand::BeginJob { .. }
                 | ReplicationCommand::OpenUnsent { .. }
                 | ReplicationCommand::MergeUnsent { .. },
             ) => V14,

@@ -26,7 +26,7 @@ use super::{
         ObjectHead, OpenEpoch, Part, Segment, Settings, Upload, Usage,
     },
     recovery::{FleetNotes, StoredTombstone},
-    replication::{Replication, Status},
+    replication::{LatestJob, Replication, Status},
     residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
     sharing::{Deduplication, Savings, SharedBlob},
     storage_class::StorageClass,
@@ -229,6 +229,7 @@ impl Record for UndoLog {
 records! {
     V14;
     LogPosition => "the position of a copied undo log",
+    LatestJob => "the number of a replication job",
     PrivateKey => "the cell's private key";
 }
 

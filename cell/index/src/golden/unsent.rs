@@ -1,10 +1,10 @@
-//! The records and commands of versions that a failover left behind, which format 14 has brought.
+//! The records and commands of versions that a failover left behind and of replication jobs, which format 14 has brought.
 
 use super::{Lines, account};
 use crate::{
     command::{Command, Envelope},
     record::BucketId,
-    replication::{Received, ReplicationCommand, Status},
+    replication::{LatestJob, Received, ReplicationCommand, Status},
     unsent::{Kept, Origin},
     version::{Version, VersionId},
 };
@@ -30,4 +30,13 @@ fn kept_versions_have_the_bytes_they_were_released_with() {
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
     }
     assert_eq!(lines.0, include_str!("v14_unsent.txt").lines().collect::<Vec<_>>());
+}
+
+#[test]
+fn replication_jobs_have_the_bytes_they_were_released_with() {
+    let (mut lines, time) = (Lines(Vec::new()), Timestamp(3));
+    let command = Command::Replica(ReplicationCommand::BeginJob { account: account() });
+    lines.add("BeginJob", &Envelope { time, request: None, routed: None, cause: None, command });
+    lines.add("LatestJob", &LatestJob(2));
+    assert_eq!(lines.0, ["BeginJob 0e03000029040c313233343536373839303132", "LatestJob 0e02"]);
 }

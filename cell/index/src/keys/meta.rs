@@ -15,6 +15,7 @@
 //! | `20` | [`FleetNotes`], once the control plane has stored them |
 //! | `21`, path | [`StoredTombstone`] |
 //! | `22` | [`PrivateKey`], since the first transfer |
+//! | `23`, account | [`LatestJob`], if the account has replicated buckets from this cell |
 
 use super::{Row, take_u64};
 use crate::{
@@ -23,6 +24,7 @@ use crate::{
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
     recovery::{FleetNotes, StoredTombstone},
+    replication::LatestJob,
     residence::{PrivateKey, Residence},
 };
 use bulkhead_model::AccountId;
@@ -44,6 +46,7 @@ const INLINE_USAGE: u8 = 0x0a;
 const NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
 const PRIVATE_KEY: u8 = 0x22;
+const REPLICATION_JOB: u8 = 0x23;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
@@ -107,6 +110,11 @@ pub fn tombstone(path: &str) -> Row<StoredTombstone> {
 
 pub fn residence(account: AccountId) -> Row<Residence> {
     Row::new(FAMILY, tagged(RESIDENCE, account.value()))
+}
+
+/// Stays when the account leaves, so that revoked tickets are still refused if it returns.
+pub fn replication_job(account: AccountId) -> Row<LatestJob> {
+    Row::new(FAMILY, tagged(REPLICATION_JOB, account.value()))
 }
 
 /// How far the rows of a deleted bucket are deleted.

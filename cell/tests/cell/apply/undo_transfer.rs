@@ -289,6 +289,20 @@ fn a_copy_whose_log_was_shortened_or_is_left_from_a_discarded_copy_gets_all_reco
 }
 
 #[test]
+fn a_late_page_from_before_the_source_shortened_its_log_does_not_clear_the_copy() {
+    let (mut world, mut other, _) = overwritten();
+    let mut moving = Move::begin(&mut world, &mut other, 1);
+    let late = export::page(&moving.from.store, account(1), None).expect("served").parcel.expect("a first page");
+    let to = moment(moving.from);
+    moving.from.must(Command::Undo(UndoCommand::Forget { account: account(1), to, is_early: true }));
+    put(moving.from, "k", 3);
+    moving.fence();
+    moving.catch_up();
+    assert_eq!(size(&other, 1).records, 1);
+    assert!(translate::clearing(&other.store, (account(1), Epoch(1)), &late).expect("a copy").is_none());
+}
+
+#[test]
 fn a_page_whose_shared_blob_was_released_meanwhile_is_not_imported() {
     let (mut world, mut other, _) = overwritten();
     let mut moving = Move::begin(&mut world, &mut other, 1);

@@ -1,7 +1,10 @@
 //! Directory commands for transfer workers. Formats are frozen.
 
 use super::CommandSet;
-use crate::directory::{format::V12, record::workers::WorkerRecord};
+use crate::directory::{
+    format::V12,
+    record::workers::{StalledReplication, WorkerRecord},
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +13,8 @@ pub enum WorkerCommand {
     NoteWorker { name: String, record: WorkerRecord },
     /// Succeeds even if there is no such worker.
     RemoveWorker { name: String },
+    /// Replaces the previous record.
+    NoteStalledReplication(StalledReplication),
 }
 
 impl CommandSet for WorkerCommand {

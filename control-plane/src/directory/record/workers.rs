@@ -1,7 +1,7 @@
-//! The record of a transfer worker that has connected to the control plane.
+//! The records of transfer workers, and of the replication jobs that they cannot run.
 
 use crate::directory::format::V12;
-use bulkhead_model::Timestamp;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -15,4 +15,11 @@ pub struct WorkerRecord {
     pub down_since: Option<Timestamp>,
 }
 
-records! { V12; WorkerRecord => "transfer worker"; }
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StalledReplication {
+    pub accounts: u64,
+    /// The first few accounts, each with its error.
+    pub listed: Vec<(AccountId, String)>,
+}
+
+records! { V12; WorkerRecord => "transfer worker", StalledReplication => "stalled replication"; }

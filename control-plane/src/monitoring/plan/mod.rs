@@ -69,6 +69,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
         found.extend(rules::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
     }
     found.extend(read::workers::all(&view)?.iter().filter_map(|(name, one)| rules::of_worker(name.as_str(), one)));
+    found.extend(rules::of_replication(&read::workers::stalled_replication(&view)?));
     let moves = moves::read::all_running(&view)?;
     found.extend(moves.iter().filter_map(|(account, record)| rules::of_move(*account, record, now)));
     found.extend(protection::of_copies(&mut indexes, &cx.directory, now)?);

@@ -23,7 +23,7 @@ pub use nodes::{NodeAnswers, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
 pub use queues::of_queues;
-pub use workers::of_worker;
+pub use workers::{of_replication, of_worker};
 
 use bulkhead_model::{
     api::health::{Kind, Severity},

@@ -52,14 +52,23 @@ pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSe
     Ok(owners)
 }
 
+/// The sending side of a job.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'c> {
+    pub cell: &'c CellId,
+    pub account: AccountId,
+    /// The number that the cell has given to the job.
+    pub job: u64,
+}
+
 /// The access with which the account's cell seals replicas to `peer`.
-pub(super) fn sender((cell, account): (&CellId, AccountId), peer: &CellId) -> Access {
-    Access { cell: cell.clone(), account, grant: Grant::SendReplicas, peer: Some(peer.clone()) }
+pub(super) fn sender(Source { cell, account, job }: Source<'_>, peer: &CellId) -> Access {
+    Access { cell: cell.clone(), account, grant: Grant::SendReplicas { job }, peer: Some(peer.clone()) }
 }
 
 /// The accesses and the task of an account's job. Versions for the `unreachable` cells are postponed.
 pub(super) fn job(
-    source: (&CellId, AccountId),
+    source: Source<'_>,
     destinations: &Destinations,
     unreachable: &BTreeMap<CellId, Failure>,
 ) -> (Vec<Access>, Replicate) {
@@ -78,13 +87,18 @@ pub(super) fn job(
             }
             Ok((account, cell)) => Route::Links {
                 source: position(sender(source, &cell)),
-                target: position(Access { cell, account, grant: Grant::ReceiveReplicas, peer: Some(source.0.clone()) }),
+                target: position(Access {
+                    cell,
+                    account,
+                    grant: Grant::ReceiveReplicas,
+                    peer: Some(source.cell.clone()),
+                }),
             },
         };
         routes.insert(bucket.clone(), route);
     }
     if accesses.is_empty() {
-        accesses.push(sender(source, source.0));
+        accesses.push(sender(source, source.cell));
     }
     (accesses, Replicate { routes })
 }

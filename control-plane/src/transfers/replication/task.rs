@@ -49,6 +49,8 @@ pub struct Replicated {
     pub postponed: u64,
     /// Destination buckets that have no route.
     pub unknown: BTreeSet<String>,
+    /// Why the last attempt to list the account's queues failed.
+    pub trouble: Option<String>,
 }
 
 impl Replicated {
@@ -121,6 +123,7 @@ impl Replicator {
         let (mut running, mut asking, mut look) =
             (FuturesUnordered::new(), FuturesUnordered::new(), interval(QUEUES_LOOK));
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_first = true;
         loop {
             let now = self.run.env.clock.now();
             let mut due: Vec<_> =
@@ -137,8 +140,11 @@ impl Replicator {
                     waiting.extend(pass.map(|pass| (queue, pass)));
                 }
                 Some(found) = asking.next() => {
-                    // A cell that is down has nothing to send, and `health` reports it.
-                    let mut found: Vec<Queue> = Result::unwrap_or_default(found);
+                    self.report_listing(&found, std::mem::take(&mut is_first));
+                    let Ok(mut found): Result<Vec<Queue>, Failure> = found else {
+                        waiting.clear();
+                        continue;
+                    };
                     // Older builds list the queues of all accounts.
                     found.retain(|queue| queue.account == self.cell().account);
                     waiting.retain(|queue, _| found.contains(queue));
@@ -150,6 +156,15 @@ impl Replicator {
                     asking.push(self.cell().call::<Vec<Queue>>(&Call::Queues).boxed());
                 }
             }
+        }
+    }
+
+    /// Also reports the first success, which tells the control plane that an idle job works.
+    fn report_listing(&self, found: &Result<Vec<Queue>, Failure>, is_first: bool) {
+        let (trouble, mut report) = (found.as_ref().err().map(Failure::to_string), self.report.lock());
+        if is_first || report.trouble != trouble {
+            report.trouble = trouble;
+            (self.run.report)(report.clone());
         }
     }
 

@@ -1,7 +1,7 @@
 //! A replication job between simulated cells on loopback.
 
 use super::{
-    plan::{self, Destinations},
+    plan::{self, Destinations, Source},
     task::Replicated,
 };
 use crate::{
@@ -88,7 +88,8 @@ async fn each_cell_gets_replicas_sealed_to_it_and_only_a_refusal_fails_a_version
     let mut destinations = Destinations::from(homes.map(|(bucket, home)| (bucket.into(), Ok((account(), cell(home))))));
     destinations.insert("refused".into(), Err(Failure::Permanent("not an allowed region".into())));
     let unreachable = [(cell("c4"), Failure::Transient("no answer".into()))].into();
-    let ((accesses, task), mut links) = (plan::job((&cell("c1"), account()), &destinations, &unreachable), Vec::new());
+    let ((accesses, task), mut links) =
+        (plan::job(Source { cell: &cell("c1"), account: account(), job: 1 }, &destinations, &unreachable), Vec::new());
     assert_eq!(accesses.len(), 4, "{accesses:?}");
     for access in accesses {
         links.push(link(&env, access, sender.clone()).await);
@@ -111,8 +112,14 @@ async fn each_cell_gets_replicas_sealed_to_it_and_only_a_refusal_fails_a_version
 #[tokio::test]
 async fn the_sources_of_an_older_cell_are_found_by_their_queues() {
     let env = Env::for_tests(1);
-    let link = link(&env, plan::sender((&cell("c1"), AccountId::PROBE), &cell("c1")), mpsc::channel(1).0).await;
+    let link = link(
+        &env,
+        plan::sender(Source { cell: &cell("c1"), account: AccountId::PROBE, job: 0 }, &cell("c1")),
+        mpsc::channel(1).0,
+    )
+    .await;
     assert_eq!(replication::sources(&link).await, Ok([(account(), [].into())].into()));
+    assert_eq!(link.begin_replication().await, Ok(0));
 }
 
 #[test]

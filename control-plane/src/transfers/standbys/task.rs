@@ -126,7 +126,7 @@ impl Follower<'_> {
     }
 }
 
-/// One pass of a [`Rescue`], from the deposed cell in the first link to the serving cell in the second.
+/// One page of a [`Rescue`], from the deposed cell in the first link to the serving cell in the second.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CopyUnsent {
     pub search: Option<Search>,
@@ -144,7 +144,7 @@ pub enum UnsentReport {
 }
 
 impl Task for CopyUnsent {
-    const KIND: &'static str = "unsent";
+    const KIND: &'static str = "unsent-page";
     /// A stale pass could bring back a version that an operator has merged or deleted.
     const RUNS_UNATTENDED: bool = false;
     type Report = UnsentReport;
@@ -153,7 +153,7 @@ impl Task for CopyUnsent {
         Box::pin(async move {
             let [deposed, home] = run.links()?;
             let pass = Rescue { deposed, home, search: self.search, failed_over: self.failed_over };
-            let failed = pass.run(&run.pace).await?;
+            let failed = pass.copy_page(&run.pace).await?;
             Ok(failed.map_or(UnsentReport::Complete, |(count, first)| UnsentReport::Incomplete { count, first }))
         })
     }

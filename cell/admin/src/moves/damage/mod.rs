@@ -42,6 +42,7 @@ impl Moves {
     pub(super) async fn answer_about_damage(&self, account: AccountId, call: DamageCall) -> Bytes {
         match call {
             DamageCall::Read(name) => encode(self.read_named(account, name).await),
+            DamageCall::Has(name) => encode(self.read_named(account, name).await.map(|chunk| chunk.is_some())),
             DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
             DamageCall::FindBodies { page, names } => encode(find_bodies(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {

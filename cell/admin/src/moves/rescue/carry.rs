@@ -3,7 +3,11 @@
 //! The version keeps its encryption if the new cell has the same keys. Keys created or rotated shortly before the failover may be missing there.
 //! A version with a manifest is [flattened](crate::moves::flatten), so the copy does not depend on any blob that the new cell has.
 
-use super::{permanent, search::Summary};
+use super::{
+    permanent,
+    rescued::{Id, Rescued},
+    search::Summary,
+};
 use crate::moves::{
     Moves, error::MoveError, objects::Incoming, replicas::Sent, secrets::Message, tickets::bucket_owner,
 };
@@ -78,7 +82,11 @@ impl Moves {
         let keys = match self.keys_for(account, &object, open(account_key)?, open(secret)?).await? {
             Keys::Same => None,
             Keys::Other(secret, new) => Some((secret, new)),
-            Keys::Destroyed => return Ok(Receipt::Imported(self.status(account).await?)),
+            Keys::Destroyed => {
+                let view = self.serving(account).await?;
+                self.rescued.insert(Rescued::key(&view, account, Id::of_version(&kept, &object.etag))?);
+                return Ok(Receipt::Imported(self.status(account).await?));
+            }
         };
         if let Some(((_, new), old)) = keys.as_ref().zip(object.encryption.as_ref()) {
             kept.origin.has_lost_key |= old.kind != KeyKind::Account && new.encryption.kind == KeyKind::Account;

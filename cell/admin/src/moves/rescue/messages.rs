@@ -2,7 +2,10 @@
 //!
 //! A consumed message leaves no record, so it may be copied again. Delivery is at least once, and in doubt a message is copied.
 
-use super::permanent;
+use super::{
+    permanent,
+    rescued::{Id, Rescued},
+};
 use crate::moves::{Moves, error::MoveError};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
@@ -10,10 +13,8 @@ use bulkhead_cell_index::{
     format,
     keys::{accounts, queues, tags::AccountTag},
     queue::{Body, Message, Place, Queue, QueueId, command::QueueCommand, read},
-    residence::NOT_SERVED,
-    view::IndexView,
 };
-use bulkhead_cell_limits::moves::{RESCUES_REMEMBERED_MAX, UNSENT_PER_CALL};
+use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
 use bulkhead_cell_ops::{encryption::OpenKey, queues::content::Content};
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_moves::{
@@ -22,15 +23,14 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::Reader;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 /// Precedes an encoded [`Summary`] or [`Carried`]. Those of a version begin with a bucket's id or the length of its name, which are never zero.
 pub(super) const MARK: &[u8] = b"\0message";
 
 #[derive(Serialize, Deserialize)]
-struct Summary {
+pub(super) struct Summary {
     /// The last epoch that the deposed cell served.
     epoch: Epoch,
     number: u64,
@@ -48,43 +48,9 @@ struct Carried {
     account_key: Option<Vec<u8>>,
 }
 
-/// The messages that this node has stored. A rescue repeats while anything cannot be copied, and would otherwise deliver them again each time.
-#[derive(Debug, Clone, Default)]
-pub(in crate::moves) struct Rescued(Arc<Mutex<BTreeSet<RescuedKey>>>);
-
-/// The account, the epochs of the serving and the deposed cell, and the message id.
-type RescuedKey = (AccountId, Epoch, Epoch, [u8; 16]);
-
-impl Rescued {
-    fn key(view: &IndexView, account: AccountId, summary: &Summary) -> Result<RescuedKey, MoveError> {
-        let epoch = view.epoch(account)?.ok_or(Refusal::Moved { current: NOT_SERVED })?;
-        Ok((account, epoch, summary.epoch, summary.message.id.0))
-    }
-
-    fn insert(&self, key: RescuedKey) {
-        let mut known = self.0.lock();
-        if known.len() >= RESCUES_REMEMBERED_MAX {
-            known.clear();
-        }
-        known.insert(key);
-    }
-
-    /// The candidates that this node has not stored.
-    pub(super) fn others(
-        &self,
-        view: &IndexView,
-        account: AccountId,
-        all: Vec<Candidate>,
-    ) -> Result<Vec<Candidate>, MoveError> {
-        let mut others = Vec::new();
-        for candidate in all {
-            let summary = candidate.summary.strip_prefix(MARK).map(call::decode::<Summary>).transpose()?;
-            let key = summary.map(|summary| Self::key(view, account, &summary)).transpose()?;
-            if key.is_none_or(|key| !self.0.lock().contains(&key)) {
-                others.push(candidate);
-            }
-        }
-        Ok(others)
+impl Summary {
+    pub(super) fn id(&self) -> Id {
+        Id::Message(self.epoch, self.message.id.0)
     }
 }
 
@@ -185,7 +151,7 @@ impl Moves {
     pub(super) async fn store_message(&self, account: AccountId, carried: &[u8]) -> Result<Receipt, MoveError> {
         let Carried { summary, account_key } = call::decode(carried)?;
         let view = self.serving(account).await?;
-        let (rescued, mut key) = (Rescued::key(&view, account, &summary)?, None);
+        let (rescued, mut key) = (Rescued::key(&view, account, summary.id())?, None);
         let Summary { number, queue, mut message, .. } = summary;
         // Creating the queue here could undo its deletion, and restore a policy that the tenant has revoked.
         let queue = queues::queue(account, &queue).get(view.reader())?.ok_or_else(|| {

@@ -2,7 +2,8 @@
 
 mod carry;
 mod kept;
-pub(super) mod messages;
+mod messages;
+pub(super) mod rescued;
 pub mod search;
 
 use super::{Moves, encode, error::MoveError, secrets::Message};

@@ -37,7 +37,7 @@ pub(super) type Place = (BucketId, String, VersionId);
 pub(super) struct Summary {
     pub place: Place,
     pub kept: Kept,
-    etag: Etag,
+    pub etag: Etag,
     locks: Locks,
 }
 

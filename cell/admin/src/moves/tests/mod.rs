@@ -10,6 +10,7 @@ mod sharing;
 mod sources;
 mod spill;
 mod tickets;
+mod unsent;
 
 use super::Moves;
 use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node};

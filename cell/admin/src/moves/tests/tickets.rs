@@ -157,13 +157,14 @@ async fn no_ticket_allows_a_fence_a_deletion_or_the_calls_of_another_job() {
         Call::Rescue(rescue::Call::Download { id: String::new(), offset: 0 }),
         Call::Back { follower: follower(), position: bytes(), stored: bytes(), key: BackupKey([1; 32]) },
         Call::Restore { began, step: 1, page: bytes(), bodies: Vec::new(), lost: Vec::new(), key: BackupKey([1; 32]) },
+        Call::BeginReplication,
         Call::Export { follower: "another".into(), position: bytes() },
         Call::Import { began: Epoch(2), step: 1, page: bytes() },
     ];
     for grant in [
         export(),
         IMPORT,
-        Grant::SendReplicas,
+        Grant::SendReplicas { job: 0 },
         Grant::ReceiveReplicas,
         Grant::Backup { follower: follower() },
         Grant::Restore { began },
@@ -205,7 +206,7 @@ async fn a_ticket_does_not_reach_the_replicas_of_another_account() {
     let to = Destination { bucket: "other".into(), account: None, key: None, class: None, names_owner: false };
     let replica = call::encode(&(format::FORMAT_OF_REPLICAS, role, to, "large", object.version().id, None::<()>));
     let replica = cell.key_with(&cell, None).await.sign(Message::Replica, replica);
-    let other = cell.worker(2, Grant::SendReplicas, peer).await;
+    let other = cell.worker(2, Grant::SendReplicas { job: 0 }, peer).await;
     for call in [
         Call::Queued { queue: Queue { account: account(1), bucket, has_failed: false }, after: Bytes::new() },
         Call::Settle { bucket, versions: Vec::new() },
@@ -213,6 +214,27 @@ async fn a_ticket_does_not_reach_the_replicas_of_another_account() {
     ] {
         assert_refused(&other, &call, TicketError::NotOwned).await;
     }
+}
+
+#[tokio::test]
+async fn a_new_replication_job_revokes_the_earlier_tickets_of_its_account() {
+    let cell = Cell::source().await;
+    let (BucketId(bucket), _, blob) = cell.large_object().await;
+    let settle = Call::Settle { bucket, versions: Vec::new() };
+    let begin =
+        async || cell.worker(1, Grant::SendReplicas { job: cell.must(Call::BeginReplication).await }, None).await;
+    let (old, new) = (begin().await, begin().await);
+    assert_eq!(new.call(&settle).await, Ok(()));
+    for call in [
+        settle,
+        Call::Queues,
+        Call::Queued { queue: Queue { account: account(1), bucket, has_failed: false }, after: Bytes::new() },
+        Call::ReadChunk { blob: blob.into(), index: 0, len: 100 },
+    ] {
+        assert_refused(&old, &call, TicketError::Revoked).await;
+    }
+    let other = cell.worker(2, Grant::SendReplicas { job: 0 }, None).await;
+    assert_eq!(other.call(&Call::Queues).await, Ok(Vec::<Queue>::new()));
 }
 
 #[tokio::test]

@@ -45,6 +45,10 @@ pub fn clearing(
     let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
     let earliest = Window { days: parcel.days, since: parcel.page.since }.earliest(now);
     let (seen, log) = (keys::undo::position(account).get(view)?, keys::undo::log(account).get(view)?);
+    // A late page of another worker does not show what the source keeps now, and the log may already have been verified for the switch.
+    if seen.is_some() && seen != parcel.page.from {
+        return Ok(None);
+    }
     let must_clear = log.is_some_and(|log| if seen.is_some() { log.since > earliest } else { log.size.records > 0 });
     Ok(must_clear.then_some(LogTransfer::Clear { seen }))
 }

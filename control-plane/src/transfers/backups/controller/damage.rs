@@ -116,7 +116,7 @@ async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<Los
     let mut searched = Ok(());
     for other in cells.iter().filter(|other| *other != cell) {
         if let Some(source) = cx.cells.link(other, account).await? {
-            searched = searched.and(repair.search(Some(&source), None).await.map(drop));
+            searched = searched.and(repair.search_cell(&source).await);
         }
     }
     if let Some(target) = target.filter(|_| repair.can_search()) {
@@ -157,6 +157,24 @@ impl Repair<'_> {
         report.result.map(|()| report.gaps)
     }
 
+    /// Succeeds only if the cell itself confirms that it lacks the remaining chunks. Declaring them unrecoverable allows the deletion of its copy.
+    async fn search_cell(&mut self, source: &Link) -> Result<(), BackupError> {
+        self.search(Some(source), None).await?;
+        for chunk in &self.lost {
+            let Some(name) = chunk.name.clone() else { continue };
+            let is_intact = match source.call::<bool>(&Call::Damage(DamageCall::Has(name))).await {
+                // A cell with such an old node accepts no tickets, so the leader has searched it.
+                Err(failure) if failure.is_unreadable() => false,
+                answer => answer.map_err(unavailable)?,
+            };
+            if is_intact {
+                let why = format!("cell {} has an intact chunk that the transfer worker did not copy", source.cell);
+                return Err(BackupError::Unavailable(why));
+            }
+        }
+        Ok(())
+    }
+
     /// Searches the newest chain first.
     async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
         let (account, mut searched) = (self.link.account, Ok(()));
@@ -169,5 +187,51 @@ impl Repair<'_> {
             }
         }
         searched
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+    use bulkhead_model::api::control_plane::DamagedObject;
+    use bulkhead_moves::{
+        call::{self, Chunk, Failure},
+        damage::ChunkName,
+    };
+    use bytes::Bytes;
+
+    /// A cell in which the worker finds nothing.
+    fn answer(call: &Call, has: &Result<bool, Failure>) -> Bytes {
+        if matches!(call, Call::Damage(DamageCall::Has(_))) {
+            call::encode(has)
+        } else {
+            call::encode(&Ok::<_, Failure>(None::<Chunk>))
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_cell_itself_can_confirm_that_it_lacks_a_chunk() {
+        let (world, account_id, cell) = (World::start().await, AccountId::PROBE, "c1".parse().expect("a label"));
+        let link = &world.cx.cells.link(&cell, account_id).await.expect("known").expect("running");
+        let name = ChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
+        let object = DamagedObject {
+            account_id,
+            bucket: None,
+            key: "k".into(),
+            version_id: None,
+            cell,
+            is_unrecoverable: false,
+        };
+        let lost = vec![LostChunk { id: (1, 0), object, name: Some(name) }];
+        let mut repair = Repair { cx: &world.cx, link, lost, repaired: Vec::new() };
+        let mut is_confirmed = async |script: fn(&Call) -> Bytes| {
+            world.cell.lock().transfers = Some(script);
+            repair.search_cell(link).await.is_ok()
+        };
+        assert!(is_confirmed(|call| answer(call, &Ok(false))).await);
+        assert!(!is_confirmed(|call| answer(call, &Ok(true))).await);
+        assert!(!is_confirmed(|call| answer(call, &Err(Failure::Transient("down".into())))).await);
+        assert!(is_confirmed(|call| answer(call, &call::decode(&[]))).await, "an older build");
     }
 }

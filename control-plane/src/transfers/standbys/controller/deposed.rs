@@ -15,7 +15,7 @@ use crate::{
     },
     limits::{
         backups::EPOCHS_SKIPPED,
-        standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
+        standbys::{RESCUE_PAGE_TRIES, RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
     },
     transfers::{
         moves::controller::jobs,
@@ -30,7 +30,7 @@ use bulkhead_model::{api::cell::AccountLocks, text};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
-    rescue::Rescue,
+    rescue::{Candidate, Rescue},
     ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -132,11 +132,9 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
 /// Succeeds only if the serving cell has all versions and messages of the deposed one.
 async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
-    let grants = [(&cell, Grant::SendUnsent), (&pass.home.cell, Grant::ReceiveUnsent)];
-    let task = CopyUnsent { search: pass.search, failed_over: pass.failed_over };
-    let why = match jobs::between(cx, account, grants, task).finish().await {
-        Ok(UnsentReport::Complete) => return Ok(()),
-        Ok(UnsentReport::Incomplete { count, first }) => {
+    let why = match copy_all(cx, pass).await {
+        Ok(None) => return Ok(()),
+        Ok(Some((count, first))) => {
             format!("{} cannot be copied; the first is {first}", text::count(count, "unsent write"))
         }
         Err(Failure::Permanent(why)) => {
@@ -155,6 +153,43 @@ async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     }
     tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
     Err(Failure::Transient(why))
+}
+
+/// Returns how many writes could not be copied and why the first one failed, if any did.
+///
+/// Each page is confirmed before the next one, because nodes remember only a limited number of consumed messages.
+async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, Failure> {
+    let mut failed = None;
+    loop {
+        let task = CopyUnsent { search: pass.search.clone(), failed_over: pass.failed_over };
+        let Some(lacking) = pass.lacking().await? else { return Ok(failed) };
+        if let Some((count, first)) = copy_page(cx, &pass, task, lacking).await? {
+            let (total, _) = failed.get_or_insert((0, first));
+            *total = count.saturating_add(*total);
+        }
+    }
+}
+
+/// Has a worker copy the `lacking` writes. Only the serving cell can confirm that they have arrived.
+async fn copy_page(
+    cx: &Context,
+    pass: &Rescue<'_>,
+    task: CopyUnsent,
+    mut lacking: Vec<Candidate>,
+) -> Result<Option<(u64, String)>, Failure> {
+    let (account, home) = (pass.home.account, &pass.home.cell);
+    for _ in 0..RESCUE_PAGE_TRIES {
+        if lacking.is_empty() {
+            break;
+        }
+        let grants = [(&pass.deposed.cell, Grant::SendUnsent), (home, Grant::ReceiveUnsent)];
+        lacking = match jobs::between(cx, account, grants, task.clone()).finish().await? {
+            UnsentReport::Complete => pass.unconfirmed(lacking).await?,
+            UnsentReport::Incomplete { count, first } => return Ok(Some((count, first))),
+        };
+    }
+    let why = |name| format!("{name}: a transfer worker reported it as copied, but cell {home} does not have it");
+    Ok(lacking.first().map(|first| (lacking.len() as u64, why(&first.name))))
 }
 
 /// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.

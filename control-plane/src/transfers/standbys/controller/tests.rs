@@ -2,10 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::{Comparisons, Keeper, Phase, Prover, StandbyCommand, failovers, following, look, read};
+use super::{Comparisons, Keeper, Phase, Prover, StandbyCommand, deposed, failovers, following, look, read};
 use crate::{
-    dispatch::Update,
-    testing::World,
+    dispatch::{NO_WORKER, Update},
+    testing::{ADMIN, World},
     transfers::{
         moves::controller::jobs::{self, DueCopies},
         standbys::task::{StandbyReport, UpdateStandby},
@@ -13,12 +13,14 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{
-    Presence,
-    call::{self, Call, Digest, Exported, Failure, NO_RAW_SPACE, Proof, Status},
+    Link, Presence,
+    call::{self, Call, Digest, Exported, Failure, NO_RAW_SPACE, Proof, Receipt, Status},
+    rescue::{self, Candidate, Candidates, Rescue, Search},
     series::Series,
     standby::Digests,
+    ticket::PublicKey,
 };
-use bulkhead_service::env::Clock;
+use bulkhead_service::{auth::Token, client::Client, env::Clock};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::Method;
@@ -31,6 +33,8 @@ const COPY: Presence = Presence::Copy { began: Epoch(1) };
 thread_local! {
     /// Whether the script has seen the call that it waits for. A test and its cells share one thread.
     static HAS_SEEN: Cell<bool> = const { Cell::new(false) };
+    /// How many such calls the script has seen.
+    static CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
 fn ok(answer: impl serde::Serialize) -> Bytes {
@@ -91,6 +95,7 @@ async fn with_standby(script: fn(&Call) -> Bytes) -> (World, AccountId, CellId) 
     let account: AccountId = serde_json::from_value(created["account_id"].clone()).expect("an id");
     world.add_cell("c2", "eu-west", 100).await;
     HAS_SEEN.set(false);
+    CALLS.set(0);
     world.cell.lock().transfers = Some(script);
     let (cell, none): (CellId, _) = ("c2".parse().expect("a label"), Figures::default());
     world.propose(StandbyCommand::AddStandby { account, cell: cell.clone(), seen: none, holds: none }).await;
@@ -199,4 +204,75 @@ async fn a_copy_is_due_only_when_its_record_changes_or_its_future_ends() {
     assert_eq!([due(copies, true), due(copies, false), due(copies, false)], [0, 1, 0]);
     world.propose(StandbyCommand::RemoveStandby { account, cell }).await;
     assert_eq!(due(copies, false), 1);
+}
+
+fn unsent(is_lacking: bool) -> Vec<Candidate> {
+    Vec::from_iter(is_lacking.then(|| Candidate { name: "b/k".into(), is_locked: false, summary: Bytes::new() }))
+}
+
+/// Answers for both cells of a failover. The second page has an unsent write, which the serving cell lacks until it was stored `TIMES` times.
+fn with_unsent<const TIMES: usize>(call: &Call) -> Bytes {
+    if let Call::Rescue(rescue::Call::Candidates { from, .. }) = call {
+        let is_first = *from == Search::ALL;
+        ok(Candidates { found: unsent(!is_first), next: is_first.then_some(Search::Messages { from: 0 }) })
+    } else if let Call::Rescue(rescue::Call::Lacking(_)) = call {
+        ok(unsent(CALLS.get() < TIMES))
+    } else if let Call::Rescue(rescue::Call::Read { summary }) = call {
+        ok(summary)
+    } else if let Call::Rescue(rescue::Call::Store { .. }) = call {
+        CALLS.set(CALLS.get() + 1);
+        ok(Receipt::Imported(status(COPY, 0)))
+    } else {
+        ok(status(Presence::Fenced { epoch: Epoch(1) }, 0))
+    }
+}
+
+/// Returns the next phase of a deposed cell whose account allows only `region`, or the recorded reason why the cell keeps the account.
+async fn depose(script: fn(&Call) -> Bytes, region: &str) -> Result<Phase, String> {
+    let (world, account, cell) = with_standby(script).await;
+    let (cx, seen, to) = (&world.cx, (Epoch(1), Phase::Following), Phase::Deposed);
+    world.cell.lock().public_key = Some(PublicKey([1; 32]));
+    world.propose(StandbyCommand::SetRegions { account, regions: vec![region.into()] }).await;
+    world
+        .propose(StandbyCommand::NoteStandby { account, cell: cell.clone(), seen, to, in_sync: None, trouble: None })
+        .await;
+    let old = cx.cells.link(&cell, account).await.expect("known").expect("running");
+    let home = cx.cells.link(&"c1".parse().expect("a label"), account).await.expect("known");
+    let (mut watch, mut deposing) = (cx.directory.watch(account), deposed::depose(cx, &old, home.as_ref()).boxed());
+    loop {
+        look(cx, account, &cell).expect("readable").expect("a standby").record.trouble.map_or(Ok(()), Err)?;
+        tokio::select! {
+            biased;
+            () = watch.changed() => {}
+            ended = &mut deposing => return Ok(ended.expect("readable").expect("a failure is recorded first")),
+        }
+    }
+}
+
+#[tokio::test]
+async fn unsent_writes_are_kept_until_the_serving_cell_confirms_them() {
+    assert_eq!(depose(with_unsent::<2>, "us-east-1").await, Ok(Phase::Clearing));
+    let why = depose(with_unsent::<99>, "us-east-1").await.expect_err("the write has not arrived");
+    assert!(why.ends_with("b/k: a transfer worker reported it as copied, but cell c1 does not have it"), "{why}");
+}
+
+#[tokio::test]
+async fn unsent_writes_report_that_they_wait_for_a_worker() {
+    assert_eq!(depose(with_unsent::<1>, "eu-west").await, Err(format!("{NO_WORKER} (eu-west); start one there")));
+}
+
+#[tokio::test]
+async fn one_node_can_confirm_an_unsent_message_but_a_failed_node_cannot() {
+    // Each confirmation asks one node, and then both.
+    let script = |_: &Call| match CALLS.replace(CALLS.get() + 1) {
+        1 => refusal("down"),
+        number => ok(unsent(number != 5)),
+    };
+    let (world, account, cell) = with_standby(script).await;
+    let client = Client::new(Some(&Token::new(ADMIN).expect("long enough")), None);
+    let home = &Link::new(cell, account, client, &[world.admin; 2]);
+    let pass = Rescue { deposed: home, home, search: None, failed_over: None };
+    for is_lacking in [true, false] {
+        assert_eq!(pass.unconfirmed(unsent(true)).await, Ok(unsent(is_lacking)));
+    }
 }

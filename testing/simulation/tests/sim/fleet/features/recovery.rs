@@ -138,6 +138,14 @@ async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
     }
 }
 
+/// Takes a snapshot now. Returns a function that loses the directory and recovers it from that snapshot.
+pub async fn prepare(fleet: &Fleet) -> impl AsyncFnOnce() {
+    let recoveries = Recoveries::default();
+    recoveries.snapshot(fleet).await;
+    let source = recoveries.sources.take().into_iter().next().expect("a snapshot");
+    async move || recover(fleet, source, false).await
+}
+
 #[async_trait(?Send)]
 impl Feature for Recoveries {
     fn actions(&self) -> Vec<Action> {

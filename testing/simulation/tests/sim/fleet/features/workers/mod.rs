@@ -1,6 +1,7 @@
 //! Transfer workers crash, or lose the control plane and continue with outdated jobs. Data passes only through its account's regions.
 
 mod crashes;
+mod replicas;
 mod scenarios;
 
 use super::{Action, Actor, Feature, Rule, outages::outage};
@@ -27,7 +28,14 @@ pub struct Workers;
 #[async_trait(?Send)]
 impl Feature for Workers {
     fn actions(&self) -> Vec<Action> {
-        let scenarios = ["workers-alone", "workers-stale", "workers-residency", "workers-built-in"];
+        let scenarios = [
+            "workers-alone",
+            "workers-stale",
+            "workers-rewind",
+            "workers-residency",
+            "workers-built-in",
+            "workers-replicas",
+        ];
         let crashes = ["workers-die-moving", "workers-die-following", "workers-die-backing-up"];
         [KILL, ISOLATE].into_iter().chain(scenarios).chain(crashes).map(|name| Actor::Fault.does(name, 0)).collect()
     }
@@ -48,6 +56,8 @@ impl Feature for Workers {
         match step.action.name {
             "workers-alone" => scenarios::stop_control_plane(fleet, step).await,
             "workers-stale" => scenarios::outdated_jobs(fleet).await,
+            "workers-rewind" => scenarios::rewind_and_recovery(fleet).await,
+            "workers-replicas" => replicas::outdated_job(fleet, step).await,
             "workers-residency" => scenarios::residency(fleet).await,
             "workers-built-in" => scenarios::built_in(fleet).await,
             "workers-die-moving" => crashes::moves(fleet).await,

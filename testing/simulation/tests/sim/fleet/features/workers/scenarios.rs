@@ -3,8 +3,8 @@
 use super::{is_worker, isolate, next_caller};
 use crate::{
     fleet::{
-        features::{Feature as _, Rule, cells, objects, outages::outage, replication::Replication, standbys},
-        history::{MINUTE, Write},
+        features::{Feature as _, Rule, cells, objects, outages::outage, recovery, replication::Replication, standbys},
+        history::{MINUTE, SKEW, Write},
         plan::Step,
         programs::{Cell, REGIONS, WORKERS, region},
         scenario::Fleet,
@@ -13,8 +13,8 @@ use crate::{
     host::Down,
     net::{CLIENTS, HostId},
 };
-use bulkhead_control_plane::limits::workers::DOWN_AFTER;
-use bulkhead_model::api::control_plane::StoredBackups;
+use bulkhead_control_plane::{http::periods::exact, limits::workers::DOWN_AFTER};
+use bulkhead_model::{Timestamp, api::control_plane::StoredBackups};
 use futures::future::join;
 
 pub const ACCOUNT: usize = 0;
@@ -22,7 +22,7 @@ pub const ACCOUNT: usize = 0;
 const TAKEOVER_MS: u64 = DOWN_AFTER.as_secs() * 1_000 + 1_500;
 /// An idle standby has fetched a new write after this time.
 const FOLLOWED_MS: u64 = 3_000;
-const NO_WORKER: &str = "no transfer worker is running";
+pub const NO_WORKER: &str = "no transfer worker is running";
 
 /// The control plane stops during a backup, and the account's cell is lost before the control plane returns.
 ///
@@ -102,6 +102,37 @@ async fn beside_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
     })
     .await;
     fleet.settle().await;
+}
+
+/// An isolated worker copies a rewind to a standby. The directory then goes back to before that standby was added, and the account's cell is lost.
+pub async fn rewind_and_recovery(fleet: &Fleet) {
+    let (id, home) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await);
+    let recover = recovery::prepare(fleet).await;
+    let (good, standby) = (write(fleet).await, add_standby(fleet).await);
+    fleet.sleep(2 * SKEW).await;
+    let rewind = format!("account rewind {id} --at {} --yes", exact(Timestamp(fleet.now())));
+    fleet.sleep(2 * SKEW).await;
+    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("the standby follows");
+    let is_running = async || next_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
+    isolate(fleet, worker, async {
+        write(fleet).await;
+        run(fleet, "rewind", rewind.clone()).await;
+        fleet.sleep(FOLLOWED_MS).await;
+        assert!(is_running().await, "the isolated worker has stopped its job");
+        recover().await;
+        fleet.sleep(TAKEOVER_MS).await;
+        // The old job finds out that it was replaced at the latest when it has a page to import.
+        write(fleet).await;
+        run(fleet, "rewind", rewind).await;
+        fleet.sleep(FOLLOWED_MS).await;
+        assert!(!is_running().await, "the recovered control plane has not ended the old job");
+        cells::lose(fleet, home);
+        force_failover(fleet, standby).await;
+    })
+    .await;
+    let reply = fleet.insist(ACCOUNT, Request::new("GET", good.path())).await;
+    fleet.require(reply.body == good.body(), Rule::Truthful, || format!("the standby lacks the rewind: {reply}"));
+    expect_all_writes(fleet).await;
 }
 
 /// All workers in an account's only region are down. Its transfers wait, although other workers are idle.
@@ -200,7 +231,12 @@ pub async fn write(fleet: &Fleet) -> Write {
 
 /// Writes a version and waits for its replica.
 pub async fn expect_replicated(fleet: &Fleet) {
-    let replica = Write { bucket: "replicas-1".into(), ..write(fleet).await };
+    expect_replica(fleet, write(fleet).await).await;
+}
+
+/// Waits until a write is the current version in the destination.
+pub async fn expect_replica(fleet: &Fleet, write: Write) {
+    let replica = Write { bucket: "replicas-1".into(), ..write };
     let arrived = fleet.eventually(async || {
         let reply = fleet.send(1, Request::new("GET", replica.path())).await;
         (reply.body == replica.body()).then_some(()).ok_or_else(|| reply.to_string())

@@ -1,13 +1,17 @@
-//! Runs one [replication job](super::task) for each account that has rules or queued versions. Runs only on the leader and keeps no durable state.
+//! Runs one [replication job](super::task) for each account that has rules or queued versions. Runs only on the leader.
+//!
+//! Invariant: a job's destinations are read after the source cell has revoked the tickets of all earlier jobs.
+
+mod stalls;
 
 use super::{
-    plan::{self, Destinations},
+    plan::{self, Destinations, Source},
     task::Replicated,
 };
 use crate::{
     cell_client::CellError,
     context::{Context, workers::Pool},
-    directory::{DirectoryError, changes::Tracker, keys, rules::cell},
+    directory::{DirectoryError, changes::Tracker, keys, read, rules::cell},
     dispatch::Update,
     limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
 };
@@ -16,26 +20,29 @@ use bulkhead_moves::{
     Link,
     call::Failure,
     replication::{self, Sources},
+    ticket::TicketError,
 };
 use futures::{
     FutureExt as _, StreamExt as _,
     future::{AbortHandle, BoxFuture, abortable, join_all, select_all},
     stream::FuturesUnordered,
 };
+use stalls::{JobHealth, RecordStalls, Stalls};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The controller of replication. No cell waits for another.
-pub struct Replicators {
+struct Replicators {
+    stalls: Stalls,
     buckets: Tracker,
     /// Signals that a bucket was created or deleted.
     buckets_changed: watch::Sender<()>,
 }
 
-impl Default for Replicators {
-    fn default() -> Self {
-        Self { buckets: Tracker::new(keys::BUCKETS, ""), buckets_changed: watch::Sender::new(()) }
-    }
+pub fn start(cx: &Context) {
+    let (stalls, buckets) = (Stalls::default(), Tracker::new(keys::BUCKETS, ""));
+    cx.control(RecordStalls { cx: cx.clone(), stalls: stalls.clone(), term_began: cx.env.clock.now() });
+    cx.control_pool(Replicators { stalls, buckets, buckets_changed: watch::Sender::new(()) });
 }
 
 impl Pool for Replicators {
@@ -54,9 +61,9 @@ impl Pool for Replicators {
     }
 
     fn worker(&self, cx: Context, work: CellId) -> BoxFuture<'static, Result<(), CellError>> {
-        let buckets_changed = self.buckets_changed.subscribe();
+        let (stalls, buckets_changed) = (self.stalls.clone(), self.buckets_changed.subscribe());
         Box::pin(async move {
-            one_cell(&cx, &work, buckets_changed).boxed().await?;
+            one_cell(&cx, &work, &stalls, buckets_changed).boxed().await?;
             tokio::time::sleep(QUEUES_LOOK).await;
             Ok(())
         })
@@ -64,7 +71,12 @@ impl Pool for Replicators {
 }
 
 /// Runs the jobs of a cell's accounts until the cell's membership changes.
-async fn one_cell(cx: &Context, id: &CellId, buckets_changed: watch::Receiver<()>) -> Result<(), CellError> {
+async fn one_cell(
+    cx: &Context,
+    id: &CellId,
+    stalls: &Stalls,
+    buckets_changed: watch::Receiver<()>,
+) -> Result<(), CellError> {
     let nodes = cx.cells.addresses(id)?;
     let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
     let (mut begun, mut running) =
@@ -83,8 +95,8 @@ async fn one_cell(cx: &Context, id: &CellId, buckets_changed: watch::Receiver<()
             }
             for (account, buckets) in sources {
                 begun.entry(account).or_insert_with(|| {
-                    let (job, handle) =
-                        abortable(one_account(cx, (id, account), buckets.clone(), buckets_changed.clone()).boxed());
+                    let job = one_account(cx, (id, account), stalls, buckets.clone(), buckets_changed.clone());
+                    let (job, handle) = abortable(job.boxed());
                     running.push(job);
                     (buckets, handle)
                 });
@@ -111,30 +123,48 @@ async fn changed_sources(cx: &Context, cell: &Link, known: u64) -> Option<Source
 /// Keeps an account's job running, and replaces it when its destinations change.
 async fn one_account(
     cx: &Context,
-    source: (&CellId, AccountId),
+    (cell, account): (&CellId, AccountId),
+    stalls: &Stalls,
     listed: BTreeSet<String>,
     mut buckets_changed: watch::Receiver<()>,
 ) {
-    let (account, mut buckets) = (source.1, listed.clone());
+    let (health, mut buckets) = (stalls.of(cx, account, cell), listed.clone());
     loop {
         let attempt = async {
+            // A leader without a quorum could not replace the job that it revokes.
+            cx.directory.view().await.map_err(transient)?;
+            let job = cx.cells.paired_link(cell, account, None).await?.begin_replication().await?;
+            // A deposed leader must not use the new number with its outdated directory.
+            cx.directory.view().await.map_err(transient)?;
+            let source = Source { cell, account, job };
             let destinations = plan::locate(cx, account, &buckets).map_err(transient)?;
             tokio::select! {
                 biased;
                 changed = relocated(cx, account, &destinations, &mut buckets_changed).boxed() => {
                     changed.map(|()| BTreeSet::new()).map_err(transient)
                 }
-                unknown = supervise(cx, source, &destinations).boxed() => unknown,
+                unknown = retry(cx, source, &destinations, &health).boxed() => Ok(unknown),
             }
         };
-        match attempt.await {
+        match attempt.boxed().await {
             Ok(unknown) if buckets.len() > listed.len() + UNLISTED_DESTINATIONS_MAX => buckets = &listed | &unknown,
             Ok(unknown) => buckets.extend(unknown),
             Err(failure) => {
-                tracing::warn!(%account, %failure, "replication failed and will be retried");
+                health.note(Some(&failure.to_string()));
                 cx.env.clock.pause(QUEUES_LOOK).await;
             }
         }
+    }
+}
+
+/// Keeps the job's number, so that an unreachable worker with the right destinations continues while no other can take over.
+async fn retry(cx: &Context, source: Source<'_>, destinations: &Destinations, health: &JobHealth) -> BTreeSet<String> {
+    loop {
+        match supervise(cx, source, destinations, health).await {
+            Ok(unknown) => return unknown,
+            Err(failure) => health.note(Some(&failure.to_string())),
+        }
+        cx.env.clock.pause(QUEUES_LOOK).await;
     }
 }
 
@@ -142,7 +172,7 @@ fn transient(error: DirectoryError) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Waits until the directory no longer agrees with `destinations`.
+/// Waits until the directory no longer agrees with `destinations`, or the account's allowed regions change.
 async fn relocated(
     cx: &Context,
     account: AccountId,
@@ -150,10 +180,12 @@ async fn relocated(
     buckets_changed: &mut watch::Receiver<()>,
 ) -> Result<(), DirectoryError> {
     let buckets = destinations.keys().cloned().collect();
+    let regions = || read::account(&cx.directory.local_view(), account).map(|known| known.map(|known| known.regions));
+    let allowed = regions()?;
     loop {
         let mut watches: Vec<_> =
             plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch(id)).collect();
-        if plan::locate(cx, account, &buckets)? != *destinations {
+        if plan::locate(cx, account, &buckets)? != *destinations || regions()? != allowed {
             return Ok(());
         }
         let any_account: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();
@@ -169,16 +201,17 @@ async fn relocated(
     }
 }
 
-/// Runs a job until a cell that was left out answers, or the worker finds destinations that it does not know. Returns those destinations.
+/// Runs a job until a cell that was left out answers, its tickets are revoked, or the worker finds destinations that it does not know. Returns those destinations.
 async fn supervise(
     cx: &Context,
-    source: (&CellId, AccountId),
+    source: Source<'_>,
     destinations: &Destinations,
+    health: &JobHealth,
 ) -> Result<BTreeSet<String>, Failure> {
     let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
     let left_out = unreachable(cx, source, &cells).await;
     let (accesses, task) = plan::job(source, destinations, &left_out);
-    let (mut job, mut counted) = (cx.dispatcher.job(source.1, accesses, task), Replicated::default());
+    let (mut job, mut counted) = (cx.dispatcher.job(source.account, accesses, task), Replicated::default());
     let left_out: BTreeSet<_> = left_out.into_keys().collect();
     let mut has_returned = Box::pin(async {
         loop {
@@ -197,16 +230,18 @@ async fn supervise(
             metrics::counter!("bulkhead_replicas_total", "result" => result).increment(attempts);
         }
         counted = report;
+        health.note(counted.trouble.as_deref());
+        // A call that timed out, or one from a deposed leader, has reached the cell late.
+        if counted.trouble.as_ref().is_some_and(|why| why.contains(&TicketError::Revoked.to_string())) {
+            cx.env.clock.pause(QUEUES_LOOK).await;
+            break;
+        }
     }
     Ok(counted.unknown)
 }
 
 /// The cells for which no ticket can be issued. Any of them would keep the whole job from starting.
-async fn unreachable(
-    cx: &Context,
-    source: (&CellId, AccountId),
-    cells: &BTreeSet<CellId>,
-) -> BTreeMap<CellId, Failure> {
+async fn unreachable(cx: &Context, source: Source<'_>, cells: &BTreeSet<CellId>) -> BTreeMap<CellId, Failure> {
     let probe = |cell: CellId| {
         let access = plan::sender(source, &cell);
         async move { Some((cell, cx.cells.ticket(&access, cx.env.clock.wall()).await.err()?)) }.boxed()
