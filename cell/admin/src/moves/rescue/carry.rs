@@ -6,7 +6,7 @@
 use super::{
     permanent,
     rescued::{Id, Rescued},
-    search::Summary,
+    search::{self, Summary},
 };
 use crate::moves::{
     Moves, error::MoveError, objects::Incoming, replicas::Sent, secrets::Message, tickets::bucket_owner,
@@ -50,8 +50,10 @@ impl Moves {
     pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
         let Summary { place: (bucket, key, id), kept, .. } = call::decode(summary)?;
         let view = self.cell.index.read(self.deadline()).await?;
-        view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Refusal::NoSuchBucket)?;
+        let state = view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Refusal::NoSuchBucket)?;
         let object = unsent::version(view.reader(), bucket, &key, id)?.ok_or(Refusal::NoSuchVersion)?;
+        // The summary comes from a worker, which must not choose where a merge writes the version.
+        let kept = search::kept_as(state.name, &key, &object, kept.origin.failed_over)?;
         let (mut account_key, mut secret) = (None, None);
         if let Some(encryption) = &object.encryption {
             let own = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;

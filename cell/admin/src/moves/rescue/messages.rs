@@ -141,6 +141,9 @@ impl Moves {
         let view = self.cell.index.read(self.deadline()).await?;
         let stored = queues::message(account, summary.number).get(view.reader())?;
         summary.message = stored.ok_or_else(|| permanent("the message no longer exists"))?;
+        // The summary comes from a worker, which must not choose the queue.
+        let queue = name_of(view.reader(), account, summary.message.place.queue)?;
+        summary.queue = queue.ok_or_else(|| permanent("the message's queue no longer exists"))?;
         if let Body::Sealed(_) = summary.message.body {
             let own = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
             account_key = Some(self.key.wrap(&self.cell.env.rng, &own.secret));

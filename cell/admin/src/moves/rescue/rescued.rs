@@ -20,7 +20,6 @@ pub(super) enum Id {
 }
 
 impl Id {
-    /// Includes the `ETag`, because a worker chooses the name under which a version arrives.
     pub(super) fn of_version(kept: &Kept, etag: &Etag) -> Self {
         Self::Version(blake3::hash(&call::encode(&(kept, etag))).into())
     }

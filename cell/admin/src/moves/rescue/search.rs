@@ -70,14 +70,7 @@ pub fn candidates<R: Reader>(
         // A version that the tenant has deleted or overwritten since is not kept.
         let Some(state) = view.bucket_state(*bucket)? else { continue };
         let Some(object) = unsent::version(reader, *bucket, key, *id)? else { continue };
-        let kept = if unsent::is_hidden(&state.name) {
-            Kept::parse(key).ok_or_else(|| permanent(format!("the kept version {key:?} has an invalid id")))?
-        } else {
-            let (version, modified) = (object.version(), object.modified);
-            let replica = object.replication.filter(|status| status.is_replica());
-            let origin = Origin { version, modified, failed_over, has_lost_key: false, replica };
-            Kept { bucket: state.name, key: key.clone(), origin }
-        };
+        let kept = kept_as(state.name, key, &object, failed_over)?;
         let version = version_id::show(kept.origin.version.name());
         let name = format!("{}/{} (version {version})", kept.bucket, kept.key.escape_debug());
         let locks = Locks::of(&object.marks, now);
@@ -86,6 +79,22 @@ pub fn candidates<R: Reader>(
     }
     found.extend(messages.candidates(reader, account, epoch, failed_over)?);
     Ok(Candidates { found, next })
+}
+
+/// The name and origin under which a version is kept.
+pub(super) fn kept_as(
+    bucket: String,
+    key: &str,
+    object: &Object,
+    failed_over: Option<Timestamp>,
+) -> Result<Kept, MoveError> {
+    if unsent::is_hidden(&bucket) {
+        return Kept::parse(key).ok_or_else(|| permanent(format!("the kept version {key:?} has an invalid id")));
+    }
+    let (version, modified) = (object.version(), object.modified);
+    let replica = object.replication.filter(|status| status.is_replica());
+    let origin = Origin { version, modified, failed_over, has_lost_key: false, replica };
+    Ok(Kept { bucket, key: key.to_owned(), origin })
 }
 
 type Found = (BTreeSet<Place>, Option<Search>);
