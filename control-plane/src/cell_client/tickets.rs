@@ -73,6 +73,10 @@ impl Cells {
         Ok(self.pair(cell, None).await?.map(|(own, _)| own.tickets.seal(&self.env.rng, account, key)))
     }
 
+    pub async fn accepts_tickets(&self, cell: &CellId) -> Result<bool, CellError> {
+        Ok(self.keys_of(cell).await?.is_some())
+    }
+
     async fn pair(&self, cell: &CellId, peer: Option<&CellId>) -> Result<Option<(Keys, Option<PublicKey>)>, Failure> {
         let Some(own) = self.keys_of(cell).await.map_err(transient)? else { return Ok(None) };
         let Some(peer) = peer else { return Ok(Some((own, None))) };

@@ -459,7 +459,7 @@ const UNREADABLE: &str = "a message of the move cannot be read";
 pub const NO_RAW_SPACE: &str = "not enough raw space";
 
 impl Failure {
-    /// Whether the call or its answer could not be decoded, as when a node of an older build does not know the call.
+    /// Whether the node could not decode the call, as when it runs an older build.
     pub fn is_unreadable(&self) -> bool {
         matches!(self, Self::Permanent(why) if why.contains(UNREADABLE))
     }

@@ -171,7 +171,10 @@ impl Link {
                 FailPoint::WorkerCall.pass();
             }
             match answer.status() {
-                StatusCode::OK => call::decode::<Result<A, Failure>>(answer.body())?,
+                // Not `call::decode`, whose error would tell the caller that the node does not know the call.
+                StatusCode::OK => postcard::from_bytes(answer.body()).unwrap_or_else(|error| {
+                    Err(Failure::Transient(format!("the answer of {address} cannot be decoded: {error}")))
+                }),
                 StatusCode::NOT_FOUND => {
                     Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()))
                 }

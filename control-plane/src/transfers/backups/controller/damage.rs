@@ -163,8 +163,8 @@ impl Repair<'_> {
         for chunk in &self.lost {
             let Some(name) = chunk.name.clone() else { continue };
             let is_intact = match source.call::<bool>(&Call::Damage(DamageCall::Has(name))).await {
-                // A cell with such an old node accepts no tickets, so the leader has searched it.
-                Err(failure) if failure.is_unreadable() => false,
+                // No worker can call such an old cell, so the leader has searched it.
+                Err(failure) if failure.is_unreadable() && !self.cx.cells.accepts_tickets(&source.cell).await? => false,
                 answer => answer.map_err(unavailable)?,
             };
             if is_intact {
@@ -198,6 +198,7 @@ mod tests {
     use bulkhead_moves::{
         call::{self, Chunk, Failure},
         damage::ChunkName,
+        ticket::PublicKey,
     };
     use bytes::Bytes;
 
@@ -212,7 +213,13 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_cell_itself_can_confirm_that_it_lacks_a_chunk() {
+        check_confirmations(None).await;
+        check_confirmations(Some(PublicKey([1; 32]))).await;
+    }
+
+    async fn check_confirmations(public_key: Option<PublicKey>) {
         let (world, account_id, cell) = (World::start().await, AccountId::PROBE, "c1".parse().expect("a label"));
+        world.cell.lock().public_key = public_key;
         let link = &world.cx.cells.link(&cell, account_id).await.expect("known").expect("running");
         let name = ChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
         let object = DamagedObject {
@@ -232,6 +239,12 @@ mod tests {
         assert!(is_confirmed(|call| answer(call, &Ok(false))).await);
         assert!(!is_confirmed(|call| answer(call, &Ok(true))).await);
         assert!(!is_confirmed(|call| answer(call, &Err(Failure::Transient("down".into())))).await);
-        assert!(is_confirmed(|call| answer(call, &call::decode(&[]))).await, "an older build");
+        let garbled = |call: &Call| {
+            let mut bytes = answer(call, &Ok(false));
+            bytes.split_to(if matches!(call, Call::Damage(DamageCall::Has(_))) { 1 } else { bytes.len() })
+        };
+        assert!(!is_confirmed(garbled).await);
+        let is_old = public_key.is_none();
+        assert_eq!(is_confirmed(|call| answer(call, &call::decode(&[]))).await, is_old, "the call is unknown");
     }
 }
