@@ -220,7 +220,7 @@ pub struct FailOver {
     wait: Wait,
 }
 
-const ISOLATED_CELL: &str = "If the old cell is only disconnected, stop the routers that can still reach it. \
+const ISOLATED_CELL: &str = "If the old cell is only disconnected, stop the routers and workers that can still reach it. \
     Unless every account has an up-to-date standby, also stop the cell's nodes or block their endpoint \
     ports. Otherwise clients there can still read and write the old data.\n";
 const UNDER_WAY: &str = "under way";
