@@ -64,8 +64,7 @@ pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected,
 
 /// Whether the account's last backup was made in the cell. If none can be read, that is unknown.
 fn may_have_been_in(stored: &StoredBackups, cell: &CellId) -> bool {
-    let last = stored.points.iter().max_by_key(|point| point.at);
-    last.map_or(!stored.damaged.is_empty(), |last| last.cell == *cell)
+    stored.points.last().map_or(!stored.damaged.is_empty(), |last| last.cell == *cell)
 }
 
 fn sort<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> Selected {
@@ -112,6 +111,14 @@ mod tests {
             StoredBackups { cell: Some(cell), ..stored(2, "alive") },
             StoredBackups { points: Vec::new(), ..stored(3, "unprotected") },
         ];
+        let late = BackupPoint {
+            at: Timestamp(2),
+            chain: "0-a".into(),
+            cell: "c2".parse().expect("a label"),
+            ..point.clone()
+        };
+        let failed_over = StoredBackups { points: vec![late, point.clone()], ..stored(4, "failed-over") };
+        assert!(may_have_been_in(&failed_over, &point.cell), "the newest chain counts, not the latest date");
         let Selected { accounts, failures, notes } = sort(all.iter());
         assert_eq!(accounts, [all[0].account_id]);
         assert!(notes.contains(&format!("erased ({}) was deleted", all[1].account_id)), "{notes}");

@@ -35,10 +35,8 @@ pub const GAPS_MAX: usize = 100;
 pub const BYTES_REPORTED_EVERY: Duration = Duration::from_millis(500);
 /// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE`].
 pub const WRITE_RETRY_PAUSE_FIRST: Duration = Duration::from_secs(1);
-/// Purged accounts that are looked up in the target one by one. With more, the whole target is listed first.
-pub const PURGES_WITHOUT_LISTING_MAX: usize = 64;
-/// Delay before a purge is recorded again. Must exceed the lifetime of a ticket plus the duration of an upload.
-pub const PURGE_REPEATED_AFTER: Duration = super::workers::TICKET_LIFETIME.saturating_mul(2);
+/// Accounts with new events that are looked up in the target one by one. With more, the whole target is listed first.
+pub const HISTORIES_WITHOUT_LISTING_MAX: usize = 64;
 
 /// Backups and restores that run at once, for each connected worker. Each backup holds a pack and an index in memory.
 pub const BACKUPS_AT_ONCE: usize = 2;
@@ -47,7 +45,7 @@ pub const RESTORES_AT_ONCE: usize = 4;
 pub const CLEANUPS_AT_ONCE: usize = 16;
 /// Restores that wait or run.
 pub const RESTORES_MAX: usize = 4_096;
-/// Interval between two searches for new accounts, purges and drills, and the pause after a backup that has failed.
+/// Interval between two searches for new accounts and drills, and the pause after a backup that has failed.
 pub const DUE_LOOK: Duration = Duration::from_secs(60);
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
 pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -1,10 +1,26 @@
 """Backups of accounts, combined with damage, destroyed keys, lost cells and a second fleet."""
 
 import os
+import runpy
+import shutil
+import subprocess
+import sys
 import time
 from pathlib import Path
 
 from fleet import read, wait
+
+READER = str(Path(__file__).resolve().parents[3] / "deploy" / "package" / "read-backup")
+
+
+def postdate(fleet, account, point):
+    """Gives a stored backup a later date, as a disconnected worker would after a failover."""
+    reader, place = runpy.run_path(READER), f"index {point['index']}"
+    chain = reader["Chain"](Path(fleet.backups, account.id, point["chain"]), bytes.fromhex(Path(fleet.backup_key).read_text()))
+    file, end, summary = chain.indexes[point["index"]]
+    old, nonce, at = file.read_bytes(), os.urandom(12), summary["point"]["at"]
+    plain = reader["unseal"](chain.key, place, old[4:end]).replace(b'"at":%d' % at, b'"at":%d' % (at + 86_400_000))
+    file.write_bytes(old[:4] + nonce + reader["AESGCM"](chain.key).encrypt(nonce, plain, place.encode()) + old[end:])
 
 
 def points(fleet, account):
@@ -117,7 +133,7 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     fleet.run("backup", "start", purged.id)
     fleet.purge(purged)
     fleet.run("backup", "start", moved.id)
-    wait("the record of the purge", lambda: any(Path(fleet.backups, purged.id).glob("*/purged")))
+    wait("the record of the purge", lambda: any(Path(fleet.backups, purged.id).glob("history/purged.*")))
 
     rehearsal = fleet.another()
     assert "read-only" in rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0).output
@@ -134,6 +150,7 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     move(moved, lost)
     fleet.nodes("kill", lost)
     wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
+    wait("the record of the write-off", lambda: any(Path(fleet.backups, moved.id).glob(f"history/left.{lost}.*")))
     report = fleet.fails("backup", "restore", "--cell", lost)
     assert f"unprotected ({unprotected.id}) was not restored" in report, report
     moved.assert_holds("wanted", bodies)
@@ -142,6 +159,17 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     rehearsal.run("backup", "take-over", "--yes")
     rehearsal.run("backup", "start", "--all")
     assert "another fleet" in fleet.fails("backup", "start", moved.id)
+
+    def read_back(*options):
+        return set(subprocess.check_output([sys.executable, READER, fleet.backups, fleet.backup_key, moved.id, *options], text=True).split()[1::2])
+
+    first, late, *newer = points(fleet, moved)
+    postdate(fleet, moved, late)
+    assert read_back() == {"wanted/k0"}, "the rehearsal's chain is the newest"
+    for chain in {point["chain"] for point in newer}:
+        shutil.rmtree(Path(fleet.backups, moved.id, chain))
+    Path(fleet.backups, moved.id, "history", f"left.{other}.99.{first['at']}").touch()
+    assert read_back("--at", time.strftime("%FT%T+00:00", time.gmtime())) == {"wanted/k0", "wanted/later0"}
 
 
 def test_restoring_a_lost_cell_skips_accounts_that_were_deleted_but_not_purged(fleet):
@@ -161,5 +189,7 @@ def test_restoring_a_lost_cell_skips_accounts_that_were_deleted_but_not_purged(f
     report = fleet.run("backup", "restore", "--cell", lost).output
     assert not fleet.has(deleted) and f"deleted ({deleted.id}) was deleted" in report, report
     assert fleet.has(active)
+    wait("the record of the deletion", lambda: any(Path(fleet.backups, deleted.id).glob("history/purged.*")))
+    assert not any(Path(fleet.backups, active.id).glob("history/purged.*"))
     fleet.run("backup", "restore", deleted.id)
     deleted.assert_holds("files", bodies)

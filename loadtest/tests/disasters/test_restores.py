@@ -1,6 +1,7 @@
 """Restores and failovers together with replication, lifecycle rules and the deletion of KMS keys."""
 
 import json
+from pathlib import Path
 
 from fleet import moment, read, wait
 
@@ -99,6 +100,7 @@ def test_timers_restart_after_a_backup_restore_and_a_forced_failover_but_not_aft
     wait("the standby in the first region", lambda: fleet.json("account", "standby"))
     fleet.caught_up()
     assert_restarted(fleet.run("account", "failover", tenant.id, "--force", "--yes"))
+    wait("the record of the failover", lambda: any(Path(fleet.backups, tenant.id).glob("history/left.c3.*")))
 
     fleet.purge(tenant)
     assert_restarted(fleet.run("backup", "restore", tenant.id))

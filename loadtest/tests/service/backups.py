@@ -61,10 +61,11 @@ def to_a_bucket():
         command("backup", "start", tenant.id)
     [point] = ask("backup", "list", tenant.id)[0]["points"]
     stored = lambda: keeper.s3.list_object_versions(Bucket=store, Prefix=f"fleet/{tenant.id}/")["Versions"]
-    assert all(point["chain"] in one["Key"] for one in stored()), stored()
+    outside = lambda chain: [one["Key"] for one in stored() if chain not in one["Key"] and not one["Key"].endswith("/history/started")]
+    equal(outside(point["chain"]), [])
     command(*target)
     print(command("backup", "start", tenant.id))
-    equal({keeper.s3.head_object(Bucket=store, Key=one["Key"]).get("ObjectLockMode") for one in stored() if point["chain"] not in one["Key"]}, {"GOVERNANCE"})
+    equal({keeper.s3.head_object(Bucket=store, Key=key).get("ObjectLockMode") for key in outside(point["chain"])}, {"GOVERNANCE"})
     for one in stored():
         file = keeper.s3.get_object(Bucket=store, Key=one["Key"])["Body"].read()
         assert b"a/small" not in file and b"plain words" not in file

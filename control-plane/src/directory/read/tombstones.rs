@@ -3,7 +3,7 @@
 use super::get;
 use crate::directory::{keys, read, record::gone::StoredTombstone};
 use bulkhead_model::{
-    AccessKeyId, AccountId, ClaimId, Epoch,
+    AccessKeyId, AccountId, ClaimId, Epoch, Timestamp,
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -28,6 +28,13 @@ pub fn purged(view: &dyn Reader, id: AccountId) -> Result<Option<Tombstone>, Sto
     let Some(StoredTombstone { tombstone, at }) = stored(view, id, &Deleted::Account)? else { return Ok(None) };
     let is_lost_since = read::written_off(view, id)?.is_some_and(|lost| lost.at >= at);
     Ok((read::account(view, id)?.is_none() && !is_lost_since).then_some(tombstone))
+}
+
+/// When an account that has not been restored was purged. Unlike [`purged`], this does not wait until the account's record is removed.
+pub fn purged_at(view: &dyn Reader, id: AccountId) -> Result<Option<Timestamp>, StoreError> {
+    let Some(StoredTombstone { tombstone, at }) = stored(view, id, &Deleted::Account)? else { return Ok(None) };
+    let is_covered = read::account(view, id)?.is_some_and(|known| known.epoch <= tombstone.epoch);
+    Ok((is_covered || purged(view, id)?.is_some()).then_some(at))
 }
 
 /// Whether an account had been deleted, but not yet purged, when its cell was written off, and has not been restored.

@@ -186,7 +186,12 @@ const WORKER_CASES: [(&str, Case); 5] = [
         replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
     }),
     ("workers_with_outdated_jobs_do_no_harm", || {
-        replay(["1 0:workers-stale:0:0", "1 0:workers-replicas:0:0", "1 0:workers-rewind:0:0"])
+        replay([
+            "1 0:workers-stale:0:0",
+            "1 0:workers-replicas:0:0",
+            "1 0:workers-backups:0:0",
+            "1 0:workers-rewind:0:0",
+        ])
     }),
     ("workers_outside_the_allowed_regions_carry_no_data", || replay(["1 0:workers-residency:0:0"])),
     ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),

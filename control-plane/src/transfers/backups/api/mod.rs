@@ -6,7 +6,7 @@ use super::{
     archive::{Archive, BackupError},
     command::BackupCommand,
     endpoints,
-    plan::{self, archive, propose, start, target},
+    plan::{self, archive, history, propose, start, target},
 };
 use crate::{
     accounts::api::identities::audit,
@@ -162,7 +162,8 @@ async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<S
 
 /// What the target has of an account, together with what the directory knows about the account.
 async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
-    let stored = archive.stored(id).await?;
+    let events = history::events(&cx.directory.view().await?, id)?;
+    let stored = archive.survey(id, events).await?.stored;
     let view = cx.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
     // The directory also knows whether the account has been restored since its purge.

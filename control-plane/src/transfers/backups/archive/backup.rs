@@ -1,6 +1,6 @@
 //! The control plane's part of a backup: chooses the chain, pins its follower, and confirms the [writer](super::writer)'s result.
 
-use super::{Archive, BackupError, Chain, ChainHandle, Note, days};
+use super::{Archive, BackupError, Chain, ChainHandle, Event, days};
 use crate::{context::progress::BackupProgress, limits::workers::CLOCK_AHEAD_MAX};
 use bulkhead_model::{Timestamp, api::control_plane::BackupPoint};
 use bulkhead_moves::{Link, backup, call::Call};
@@ -30,15 +30,17 @@ pub type Write<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<BackupPoin
 /// When the cell, the worker or the target fails. All earlier backups stay as they are, and the next one continues from the last index.
 pub async fn back_up(archive: &Archive, source: &Source, write: Write<'_>) -> Result<BackupPoint, BackupError> {
     let (account, now) = (source.link.account, archive.env.clock.wall());
-    let newest = archive.chains(account).await?.pop();
+    let (newest, history) = (archive.chains(account).await?.pop(), archive.history(account).await?);
     if let Some((name, began)) = newest.clone() {
         // A full backup that a worker completed while the control plane was down is not made again.
         let is_unrecorded = began >= source.due && Some(&name) > source.last_chain.as_ref();
         let needs_full = source.needs_full || began.plus(days(archive.target.full_days)) <= now;
         let chain = Chain::load(archive, account, name).await?;
         let is_over = needs_full && !is_unrecorded && !chain.points().is_empty();
-        let is_here = chain.summaries.last().is_some_and(|(last, _)| last.cell == source.link.cell);
-        if chain.damage.is_some() || is_here && !is_over && !chain.has(Note::Purged) {
+        let last = chain.summaries.last();
+        let is_here =
+            last.is_some_and(|(last, _)| last.cell == source.link.cell && history.left(&chain, last).is_none());
+        if chain.damage.is_some() || is_here && !is_over && !history.is_purged(&chain) {
             match add(archive, chain, write).await {
                 // The chain is damaged, or the cell's feed no longer has what the chain needs.
                 Err(why @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
@@ -50,9 +52,12 @@ pub async fn back_up(archive: &Archive, source: &Source, write: Write<'_>) -> Re
     }
     let total_bytes = Some(source.link.status().await?.bytes);
     *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
-    // Chains are ordered by their names, even if the clock has gone back.
-    let began = archive.env.clock.wall().0.max(newest.map_or(0, |(_, began)| began.0.saturating_add(1)));
+    // The name must sort after all chains and purges, even if the clock has gone back.
+    let after = newest.map(|(_, began)| began).max(history.purged());
+    let began = archive.env.clock.wall().0.max(after.map_or(0, |after| after.0.saturating_add(1)));
     let name = format!("{began:013}-{:08x}", archive.env.rng.u64() >> 32);
+    // This precedes the pin, which fails after a purge, so the account is in the target by the time its purge is recorded.
+    archive.record(account, &[Event::Started]).await?;
     source.link.call::<()>(&Call::Pin { follower: backup::follower(&name) }).await?;
     FailPoint::BackupStep.pass();
     add(archive, Chain::new(archive, account, name), write).await

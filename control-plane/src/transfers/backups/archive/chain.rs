@@ -42,7 +42,7 @@ pub enum Note {
     Damaged,
     /// All chunks of the chain were read back once, before older chains were removed.
     Verified,
-    /// The account was purged while this was its newest chain.
+    /// The account was purged while this was its newest chain. Only earlier builds write this note.
     Purged,
 }
 

@@ -16,11 +16,13 @@ mod cipher;
 mod credentials;
 pub mod damage;
 mod handle;
+mod history;
 mod location;
 mod owner;
 mod prune;
 pub mod reader;
 mod store;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -28,11 +30,13 @@ pub mod writer;
 
 pub use chain::{Chain, Note, Summary};
 pub use handle::{ChainHandle, Gaps, SecretsKey};
+pub use history::Event;
+pub use survey::Survey;
 
 use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
 use bulkhead_model::{
     AccountId, FleetId, Timestamp,
-    api::control_plane::{BackupPoint, BackupTarget, StoredBackups},
+    api::control_plane::{BackupPoint, BackupTarget},
 };
 use bulkhead_moves::call::Failure;
 use bulkhead_service::Env;
@@ -205,28 +209,6 @@ impl Archive {
         Ok(names.filter_map(|name| Some((name.clone(), chain::began(&name)?))).collect())
     }
 
-    /// Every moment to which an account can be restored.
-    pub async fn stored(&self, account_id: AccountId) -> Result<StoredBackups, BackupError> {
-        Ok(self.survey(account_id).await?.0)
-    }
-
-    /// As [`Archive::stored`]. Also returns the damage, if any, that may hide a backup newer than all that are listed.
-    pub async fn survey(&self, account_id: AccountId) -> Result<(StoredBackups, Option<BackupError>), BackupError> {
-        let (points, damaged, mut hiding) = (Vec::new(), Vec::new(), None);
-        let mut stored = StoredBackups { account_id, points, damaged, display_name: None, purged: false, cell: None };
-        for (name, _) in self.chains(account_id).await? {
-            let chain = Chain::load(self, account_id, name).await?;
-            let points = chain.points();
-            hiding = chain.damage.clone().or(hiding.filter(|_| points.is_empty()));
-            stored.points.extend(points);
-            stored.damaged.extend(chain.damage.as_ref().map(ToString::to_string));
-            stored.purged = chain.has(Note::Purged);
-            let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
-            stored.display_name = name.or(stored.display_name);
-        }
-        Ok((stored, hiding))
-    }
-
     /// Loads the part of a chain that is needed to restore `point`.
     pub async fn chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
         let mut chain = Chain::load(self, account, point.chain.clone()).await?;
@@ -249,14 +231,6 @@ impl Archive {
         self.write(&format!("{path}{}", note.file()), bytes::Bytes::new(), self.locked_until(chain)).await
     }
 
-    /// Records that the account was purged after its newest backup.
-    pub async fn note_purge(&self, account: AccountId) -> Result<(), BackupError> {
-        match self.chains(account).await?.pop() {
-            Some((newest, _)) => self.note(account, &newest, Note::Purged).await,
-            None => Ok(()),
-        }
-    }
-
     /// The retention date for a chain's files, which is when its last backup expires. `None` if that has passed.
     fn locked_until(&self, chain: &str) -> Option<Timestamp> {
         let now = self.env.clock.wall();
@@ -266,6 +240,10 @@ impl Archive {
 
     /// Removes all backups of an account.
     pub async fn forget(&self, account: AccountId) -> Result<(), BackupError> {
+        // The record of a purge must outlast the backups, even if the removal is interrupted.
+        for (chain, _) in self.chains(account).await? {
+            self.remove_all(&format!("{account}/{chain}/")).await?;
+        }
         self.remove_all(&format!("{account}/")).await
     }
 }

@@ -4,7 +4,7 @@
 //! one writer can create an index. A writer stops once its follower is unpinned, its chain is removed, or another fleet owns the target.
 
 use super::{
-    Archive, BackupError, ChainHandle, SecretsKey,
+    Archive, BackupError, ChainHandle, Event, SecretsKey,
     chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
 };
 use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
@@ -238,7 +238,8 @@ impl<'w> Writer<'w> {
         let last_index = (0..).zip(&self.chain.summaries).last().map(|(number, _)| self.chain.index(number));
         match self.summary.packs.last().map(|pack| self.chain.pack(&pack.name)).or(last_index) {
             Some(last_file) => chain::read(self.archive, &last_file, 0..1).await.map(drop),
-            None => Ok(()),
+            None if self.archive.history(self.chain.account).await?.0.contains(&Event::Started) => Ok(()),
+            None => Err(BackupError::Refused("the account's backups were removed from the target".into())),
         }
     }
 

@@ -10,7 +10,7 @@ mod schedule;
 use super::{
     archive::{self, Archive, BackupError, backup::Source, writer::Account},
     command::BackupCommand,
-    plan::{propose, target},
+    plan::{history::Recorder, propose, target},
 };
 use crate::{
     context::{Context, workers::Pool},
@@ -18,7 +18,7 @@ use crate::{
     limits::backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DUE_LOOK, RESTORES_AT_ONCE},
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, CellId,
     api::control_plane::{BackupPoint, BackupTarget, RestoreOutcome},
 };
 use bulkhead_moves::{backup, call::Call};
@@ -34,14 +34,14 @@ pub enum Work {
     Restore(AccountId),
     /// Finds new accounts, and begins a drill if one is due.
     Upkeep,
-    /// Records in the target which accounts were purged.
-    Purges,
+    /// Records in the target which accounts were purged or have left their cells.
+    History,
 }
 
 /// The controller of backups, drills and restores.
 #[derive(Default)]
 pub struct Backups {
-    purges: Arc<Mutex<target::Purges>>,
+    history: Arc<Mutex<Recorder>>,
     upkeep: Arc<Mutex<Upkeep>>,
     due: DueBackups,
     /// The revision of the plan at which the current round began, and when.
@@ -65,17 +65,21 @@ impl Pool for Backups {
             self.due.begin_round();
             self.round = Some((plan.revision, now));
         }
-        Ok(next(cx, running, &mut self.due)?.into_iter().chain(is_new_round.then_some(Work::Purges)).collect())
+        // New events are recorded at once, and failures are retried in the next round.
+        let idle = self.history.try_lock().ok().filter(|_| !running.contains(&Work::History));
+        let has_events = idle.map_or(Ok(false), |mut idle| idle.update(&cx.directory))?;
+        let history = (is_new_round || has_events).then_some(Work::History);
+        Ok(next(cx, running, &mut self.due)?.into_iter().chain(history).collect())
     }
 
     fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
-        let (purges, upkeep) = (Arc::clone(&self.purges), Arc::clone(&self.upkeep));
+        let (history, upkeep) = (Arc::clone(&self.history), Arc::clone(&self.upkeep));
         Box::pin(async move {
             match work {
                 Work::Backup(account) => back_up(&cx, account).boxed().await,
                 Work::Restore(account) => restores::run(&cx, account).boxed().await,
                 Work::Upkeep => upkeep.lock().await.run(&cx).boxed().await,
-                Work::Purges => purges.lock().await.record(&cx).boxed().await,
+                Work::History => history.lock().await.record(&cx).boxed().await,
             }
         })
     }
@@ -145,9 +149,10 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     };
     let known = Account { name: known.display_name, epoch: known.epoch, regions: known.regions, at: began };
     let ended = tokio::select! {
-        ended = make(cx, target.clone(), &source, &known).boxed() => ended.map_err(|error| error.to_string()),
+        biased;
         // The record is still due, and its next turn releases or replaces the follower.
-        stopped = stopped(cx, account, &target.to) => return stopped,
+        stopped = stopped(cx, account, &source.link.cell, &target.to) => return stopped,
+        ended = make(cx, target.clone(), &source, &known).boxed() => ended.map_err(|error| error.to_string()),
     };
     match &ended {
         Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "backup finished"),
@@ -157,12 +162,13 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     Ok(propose(cx, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
 }
 
-/// Waits until the account's backups are stopped, or go to another target.
-async fn stopped(cx: &Context, account: AccountId, to: &str) -> Result<(), BackupError> {
+/// Waits until the account's backups are stopped or go to another target, or until the account leaves `cell`.
+pub(super) async fn stopped(cx: &Context, account: AccountId, cell: &CellId, to: &str) -> Result<(), BackupError> {
     let mut watch = cx.directory.watch(account);
     let is_wanted = || {
         let view = cx.directory.local_view();
-        let is_same = read::backups::plan(&view)?.target.is_some_and(|target| target.to == to);
+        let is_same = read::backups::plan(&view)?.target.is_some_and(|target| target.to == to)
+            && read::account(&view, account)?.is_some_and(|known| known.cell == *cell);
         super::read::backup(&view, account).map(|record| is_same && record.is_some_and(|record| !record.is_stopped))
     };
     while is_wanted()? {

@@ -1,8 +1,12 @@
 //! Selects the backup and the destination cell for a restore or drill, and records the operation in the directory.
 
+pub mod history;
 pub mod target;
 
-use super::{archive::Archive, command::BackupCommand};
+use super::{
+    archive::{Archive, Survey},
+    command::BackupCommand,
+};
 use crate::{
     context::Context,
     directory::{DirectoryError, command::Refusal, read, record::backups::RestoreRecord, rules::cell},
@@ -30,7 +34,8 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     let (archive, known) = (archive(cx).await?, check(cx, id, &what).await?);
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(cx, id).await?;
-    let (stored, damage) = archive.survey(id).await?;
+    let events = history::events(&cx.directory.view().await?, id)?;
+    let Survey { stored, hiding: damage } = archive.survey(id, events).await?;
     let missing =
         last.filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
     let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last.at)));

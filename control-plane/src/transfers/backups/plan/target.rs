@@ -1,22 +1,16 @@
-//! Updates the backup target from the directory: claims ownership, marks damaged chains and records purged accounts.
+//! Updates the backup target from the directory: claims ownership and marks damaged chains.
 
 use super::propose;
 use crate::{
     context::Context,
-    directory::{
-        changes::{Change, Tracker},
-        format::V12,
-        keys, read,
-    },
-    limits::backups::{PURGE_REPEATED_AFTER, PURGES_WITHOUT_LISTING_MAX},
+    directory::{format::V12, read},
     transfers::backups::{
         archive::{Archive, BackupError, Note},
         command::BackupCommand,
     },
 };
-use bulkhead_model::{AccountId, FleetId, Timestamp};
+use bulkhead_model::{AccountId, FleetId};
 use bulkhead_replica::Reader;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// # Errors
 /// When the directory cannot be read, or has no fleet id yet.
@@ -74,63 +68,4 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
         propose(cx, command).await?;
     }
     Ok(())
-}
-
-/// The tombstones that this leader has yet to record in the target.
-pub struct Purges {
-    tombstones: Tracker,
-    pending: BTreeSet<AccountId>,
-    /// When to record each purge once more. An unreachable worker may still add a chain, which would hide the first record.
-    repeats: BTreeMap<AccountId, Timestamp>,
-    target: String,
-}
-
-impl Default for Purges {
-    fn default() -> Self {
-        Self {
-            tombstones: Tracker::new(keys::META, keys::TOMBSTONES),
-            pending: BTreeSet::new(),
-            repeats: BTreeMap::new(),
-            target: String::new(),
-        }
-    }
-}
-
-impl Purges {
-    /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
-    pub async fn record(&mut self, cx: &Context) -> Result<(), BackupError> {
-        let Some(target) = read::backups::plan(&cx.directory.local_view())?.target else { return Ok(()) };
-        if std::mem::replace(&mut self.target, target.to.clone()) != target.to {
-            self.tombstones.reset();
-        }
-        let now = cx.env.clock.wall();
-        self.pending.extend(self.repeats.iter().filter(|(_, due)| **due <= now).map(|(account, _)| *account));
-        self.repeats.retain(|_, due| *due > now);
-        self.tombstones.update(&cx.directory, |change| {
-            // The other tombstones are those of buckets and keys.
-            if let Change::Row { key, value: Some(_) } = change
-                && !key.contains(&b'/')
-            {
-                let account = read::text_id("a tombstone", key)?;
-                self.pending.insert(account);
-                self.repeats.insert(account, now.plus(PURGE_REPEATED_AFTER));
-            }
-            Ok(())
-        })?;
-        let mut archive = Archive::open(target, &cx.env).await?;
-        match claim(cx, &mut archive).await {
-            Err(BackupError::ReadOnly(_)) => return Ok(()),
-            claimed => claimed?,
-        }
-        if self.pending.len() > PURGES_WITHOUT_LISTING_MAX {
-            self.pending = &self.pending & &archive.accounts().await?.into_iter().collect();
-        }
-        for account in self.pending.clone() {
-            if read::tombstones::purged(&cx.directory.local_view(), account)?.is_some() {
-                archive.note_purge(account).await?;
-                self.pending.remove(&account);
-            }
-        }
-        Ok(())
-    }
 }

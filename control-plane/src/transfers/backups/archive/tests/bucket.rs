@@ -54,7 +54,7 @@ async fn nothing_is_written_while_it_is_unknown_whether_the_bucket_has_object_lo
     store.lock().faults = vec![fault("?object-lock", 503, "SlowDown")];
     setup.back_up(&setup.open().await, "a").await.expect("backed up");
     let locked: Vec<_> = store.lock().locked.iter().cloned().collect();
-    assert_eq!((locked.len(), locked), (2, backup_files(&store)));
+    assert_eq!((locked.len(), locked), (3, backup_files(&store)));
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn a_removal_fails_unless_every_version_is_known_to_be_gone() {
     }
     // Versions and delete markers then alternate in the listing.
     let files = backup_files(&store);
-    assert_eq!(files.len(), 4);
+    assert_eq!(files.len(), 5);
     store.lock().markers.extend(files.into_iter().skip(1));
     archive.forget(account()).await.expect("removed");
     assert!(backup_files(&store).is_empty() && store.lock().markers.is_empty());

@@ -1,7 +1,9 @@
 //! Writing, restoring and pruning chains, with damaged files.
 
 use super::{Setup, account, cell::content, chain_names};
-use crate::transfers::backups::archive::{Archive, BackupError, Note, Summary, chain::Point, days, reader::Selection};
+use crate::transfers::backups::archive::{
+    Archive, BackupError, Note, Summary, Survey, chain::Point, days, reader::Selection,
+};
 use crate::transfers::backups::task::RestoreObjects;
 use bulkhead_model::{
     Timestamp,
@@ -68,7 +70,7 @@ async fn an_incremental_backup_restores_the_newest_version_of_every_key() {
         points.push(setup.back_up(&archive, key).await.expect("backed up"));
     }
     assert_eq!(chain_names(&archive).await.len(), 1);
-    let stored = archive.stored(account()).await.expect("listed");
+    let stored = archive.stored().await;
     assert_eq!((&stored.points, stored.display_name.as_deref()), (&points, Some("team")));
     assert_eq!(setup.restore(&archive, &points[2]).await.0.objects, 2);
     assert_eq!(setup.cell.lock().restored, [(1, content(1)), (2, content(2))].into());
@@ -115,7 +117,11 @@ async fn a_damaged_index_or_an_incomplete_pack_starts_a_new_chain() {
         let point = setup.back_up(&archive, "c").await.expect("backed up");
         assert_ne!(point.chain, first.chain, "{damage:?} of {file:?}");
         assert_eq!(setup.restore(&archive, &point).await.0.objects, 3);
-        assert_eq!(archive.survey(account()).await.expect("listed").1, None, "the old damage hides no newer backup");
+        assert_eq!(
+            archive.survey(account(), Vec::new()).await.expect("listed").hiding,
+            None,
+            "the old damage hides no newer backup"
+        );
     }
 }
 
@@ -126,7 +132,7 @@ async fn damage_in_the_newest_chain_is_reported_as_hiding_backups() {
     let first = setup.back_up(&archive, "a").await.expect("backed up");
     let second = setup.back_up(&archive, "b").await.expect("backed up");
     Damage::FlipFirstRecord.apply(&setup.index(&second));
-    let (stored, hiding) = archive.survey(account()).await.expect("listed");
+    let Survey { stored, hiding, .. } = archive.survey(account(), Vec::new()).await.expect("listed");
     assert_eq!(stored.points, [first]);
     assert!(matches!(hiding, Some(BackupError::Damaged { .. })), "{hiding:?}");
 }
@@ -185,17 +191,6 @@ async fn expired_chains_stay_if_the_leader_finds_damage_that_the_worker_does_not
         assert!(matches!(pruned, Err(BackupError::Damaged { .. })), "case {case}: {pruned:?}");
         assert_eq!(chain_names(&archive).await, [old.chain, new.chain]);
     }
-}
-
-#[tokio::test]
-async fn an_account_counts_as_purged_until_it_is_backed_up_again() {
-    let setup = Setup::new().await;
-    let archive = setup.open().await;
-    setup.back_up(&archive, "a").await.expect("backed up");
-    archive.note_purge(account()).await.expect("noted");
-    assert!(archive.stored(account()).await.expect("listed").purged);
-    setup.back_up(&archive, "b").await.expect("backed up");
-    assert!(!archive.stored(account()).await.expect("listed").purged);
 }
 
 #[tokio::test]

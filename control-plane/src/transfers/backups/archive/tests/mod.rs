@@ -4,8 +4,8 @@ mod bucket;
 mod cell;
 mod chains;
 mod damage;
+mod history;
 mod owner;
-mod purges;
 mod s3;
 mod workers;
 
@@ -20,7 +20,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Epoch, FleetId, Timestamp,
-    api::control_plane::{BackupPoint, BackupTarget},
+    api::control_plane::{BackupPoint, BackupTarget, StoredBackups},
 };
 use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{
@@ -134,6 +134,12 @@ impl Setup {
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join("target").join(name)
+    }
+}
+
+impl Archive {
+    async fn stored(&self) -> StoredBackups {
+        self.survey(account(), Vec::new()).await.expect("listed").stored
     }
 }
 

@@ -19,7 +19,7 @@ async fn assert_only_reads(setup: &Setup, archive: &Archive) {
     assert!(is_read_only(archive.note(account(), &chains[1], Note::Damaged).await));
     assert!(is_read_only(archive.forget(account()).await));
     assert_eq!(chain_names(archive).await, chains);
-    assert_eq!(archive.stored(account()).await.expect("readable").points.len(), 2);
+    assert_eq!(archive.stored().await.points.len(), 2);
 }
 
 /// A target with two chains, of which the first has expired.

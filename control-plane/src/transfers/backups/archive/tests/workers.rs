@@ -99,7 +99,7 @@ async fn a_writer_adds_no_file_once_its_backup_is_stopped_or_removed() {
     setup.cell.lock().keys.push("b".into());
     setup.cell.lock().after_page = Some(Box::new(|cell| cell.follower.clear()));
     assert!(matches!(setup.write(&archive, handle.clone()).await, Err(BackupError::Refused(_))));
-    assert_eq!(archive.stored(account()).await.expect("listed").points, [point]);
+    assert_eq!(archive.stored().await.points, [point]);
 
     setup.cell.lock().follower = follower;
     setup.cell.lock().after_page = Some(Box::new(move |_| fs::remove_dir_all(files).expect("removable")));

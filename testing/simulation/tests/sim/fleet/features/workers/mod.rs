@@ -1,5 +1,6 @@
 //! Transfer workers crash, or lose the control plane and continue with outdated jobs. Data passes only through its account's regions.
 
+mod backups;
 mod crashes;
 mod replicas;
 mod scenarios;
@@ -35,6 +36,7 @@ impl Feature for Workers {
             "workers-residency",
             "workers-built-in",
             "workers-replicas",
+            "workers-backups",
         ];
         let crashes = ["workers-die-moving", "workers-die-following", "workers-die-backing-up"];
         [KILL, ISOLATE].into_iter().chain(scenarios).chain(crashes).map(|name| Actor::Fault.does(name, 0)).collect()
@@ -58,6 +60,7 @@ impl Feature for Workers {
             "workers-stale" => scenarios::outdated_jobs(fleet).await,
             "workers-rewind" => scenarios::rewind_and_recovery(fleet).await,
             "workers-replicas" => replicas::outdated_job(fleet, step).await,
+            "workers-backups" => backups::outdated_job(fleet).await,
             "workers-residency" => scenarios::residency(fleet).await,
             "workers-built-in" => scenarios::built_in(fleet).await,
             "workers-die-moving" => crashes::moves(fleet).await,
@@ -109,4 +112,14 @@ async fn isolate(fleet: &Fleet, worker: HostId, during: impl Future<Output = ()>
     during.await;
     fleet.log(format!("# back: worker {worker}"));
     fleet.world.order(move |world| world.reconnect(&links));
+}
+
+async fn separate<T>(fleet: &Fleet, (one, other): (Vec<HostId>, Vec<HostId>), during: impl Future<Output = T>) -> T {
+    fleet.happen("partition", None, format!("hosts {one:?} from {other:?}"));
+    let links: Vec<_> = one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))).collect();
+    let same = links.clone();
+    fleet.world.order(move |world| world.cut(same));
+    let result = during.await;
+    fleet.world.order(move |world| world.reconnect(&links));
+    result
 }

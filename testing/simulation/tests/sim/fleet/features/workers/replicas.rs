@@ -1,6 +1,9 @@
 //! Bucket replication on workers that cannot reach the control plane or the source cell.
 
-use super::scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write};
+use super::{
+    scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write},
+    separate,
+};
 use crate::{
     fleet::{
         features::{Feature as _, replication::Replication, standbys},
@@ -11,7 +14,6 @@ use crate::{
         tenant::Request,
     },
     host::token,
-    net::HostId,
 };
 use bulkhead_moves::Link;
 use bulkhead_service::client::Client;
@@ -63,16 +65,6 @@ async fn other_revocations(fleet: &Fleet) {
     assert!(fleet.command("regions", ACCOUNT, line).await.is_done());
     expect_replicated(fleet).await;
     assert!(revoked.try_recv().is_ok(), "workers in other regions keep their tickets");
-}
-
-async fn separate<T>(fleet: &Fleet, (one, other): (Vec<HostId>, Vec<HostId>), during: impl Future<Output = T>) -> T {
-    fleet.happen("partition", None, format!("hosts {one:?} from {other:?}"));
-    let links: Vec<_> = one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))).collect();
-    let same = links.clone();
-    fleet.world.order(move |world| world.cut(same));
-    let result = during.await;
-    fleet.world.order(move |world| world.reconnect(&links));
-    result
 }
 
 /// Waits until `health` reports stalled replication with this reason, or none at all.

@@ -28,7 +28,7 @@ pub const NO_WORKER: &str = "no transfer worker is running";
 ///
 /// A single node stops for ten minutes, during which the first tickets expire. Of three nodes, the leader stays up without a quorum for one minute.
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
-    let (id, home, mut stopped) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await, fleet.shape.control_planes());
+    let (home, mut stopped) = (fleet.home(ACCOUNT).await, fleet.shape.control_planes());
     let (leader, standby) = join(next_caller(fleet, ACCOUNT, stopped.clone()), add_standby(fleet)).await;
     Replication.act(fleet, step).await;
     expect_replicated(fleet).await;
@@ -39,14 +39,7 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
         stopped.retain(|node| Some(*node) != leader);
         1
     };
-    let begun = fleet.traffic.trap(id, |sent| sent.name == "BackSealed");
-    let (_, worker) = join(fleet.command("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
-        let worker = begun.await.expect("the trap stays until it matches");
-        fleet.world.order(move |world| world.cut(vec![(worker, CLIENTS)]));
-        worker
-    })
-    .await;
-    assert_eq!(stored_backups(fleet).await, 0, "the worker cannot reach the backup target yet");
+    let worker = begin_backup(fleet, vec![CLIENTS]).await;
     let alone = async {
         fleet.sleep(TAKEOVER_MS).await;
         fleet.world.order(move |world| world.reconnect(&[(worker, CLIENTS)]));
@@ -210,7 +203,21 @@ pub async fn remove_standby(fleet: &Fleet, cell: Cell) {
     fleet.sleep(FOLLOWED_MS).await;
 }
 
-async fn force_failover(fleet: &Fleet, to: Cell) {
+/// Starts a backup, and cuts its worker off from `hosts` when it asks for the first page.
+pub async fn begin_backup(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
+    let id = fleet.id(ACCOUNT);
+    let begun = fleet.traffic.trap(id, |sent| sent.name == "BackSealed");
+    let (_, worker) = join(fleet.command("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
+        let worker = begun.await.expect("the trap stays until it matches");
+        fleet.world.order(move |world| world.cut(hosts.into_iter().map(|host| (worker, host)).collect()));
+        worker
+    })
+    .await;
+    assert_eq!(stored_backups(fleet).await, 0, "the worker was cut off too late");
+    worker
+}
+
+pub async fn force_failover(fleet: &Fleet, to: Cell) {
     let options = format!("--to c{to} --force");
     let attempt = async || standbys::fail_over(fleet, ACCOUNT, &options).await.then_some(()).ok_or_else(String::new);
     fleet.eventually(attempt).await.expect("the standby can take over");

@@ -1,0 +1,38 @@
+//! Lists the backups of an account, and applies its [history](super::history) to them.
+
+use super::{Archive, BackupError, Chain, Event};
+use bulkhead_model::{AccountId, api::control_plane::StoredBackups};
+
+pub struct Survey {
+    pub stored: StoredBackups,
+    /// The damage, if any, that may hide a backup newer than all that are listed.
+    pub hiding: Option<BackupError>,
+}
+
+impl Archive {
+    /// Lists every moment to which an account can be restored. `events` are those that the target may not have yet.
+    ///
+    /// # Errors
+    /// When the target fails.
+    pub async fn survey(&self, account_id: AccountId, events: Vec<Event>) -> Result<Survey, BackupError> {
+        let mut history = self.history(account_id).await?;
+        history.0.extend(events);
+        let (points, damaged, purged, mut hiding) = (Vec::new(), Vec::new(), history.purged().is_some(), None);
+        let mut stored = StoredBackups { account_id, points, damaged, display_name: None, purged, cell: None };
+        for (name, _) in self.chains(account_id).await? {
+            let chain = Chain::load(self, account_id, name).await?;
+            let mut points = chain.points();
+            for point in &mut points {
+                let left = history.left(&chain, &chain.summaries[point.index as usize].0);
+                point.at = left.map_or(point.at, |left| left.min(point.at));
+            }
+            hiding = chain.damage.clone().or(hiding.filter(|_| points.is_empty()));
+            stored.points.extend(points);
+            stored.damaged.extend(chain.damage.as_ref().map(ToString::to_string));
+            stored.purged = history.is_purged(&chain);
+            let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
+            stored.display_name = name.or(stored.display_name);
+        }
+        Ok(Survey { stored, hiding })
+    }
+}
