@@ -4,7 +4,7 @@ use super::{World, account};
 use crate::{
     command::{Command, Outcome},
     keys,
-    rewind::{self, Rewind, RewindCommand, Target, Work},
+    rewind::{self, Position, Rewind, RewindCommand, Target, Work},
     undo::{self, UndoCommand, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp, api::cell::Effect};
@@ -48,13 +48,23 @@ pub fn go_back(world: &mut World, target: Target) -> Rewind {
 
 /// Does what the job does, and repeats every command.
 pub fn finish(world: &mut World) -> Rewind {
+    finish_with_taken_names(world, |_| false)
+}
+
+/// Like [`finish`], but the control plane refuses the bucket names for which `is_taken` returns true.
+pub fn finish_with_taken_names(world: &mut World, is_taken: impl Fn(&str) -> bool) -> Rewind {
     for claim in 1_000..2_000 {
         let known = last(world).expect("it has begun");
         let Rewind { id, step, target, position, ended: None, .. } = &known else { return known };
         let rewind::Planned { mut page, effects } =
             rewind::plan(&world.store, account(1), target, position).expect("memory");
-        if let (Work::Bucket { claim: wanted, .. }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
-            *wanted = Some(ClaimId(claim + 1_000 * u64::from(*id)));
+        if let (Work::Bucket { claim: wanted, name }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
+            if is_taken(name) {
+                page.next = Position::after_bucket(name);
+                page.work = Work::Fail(format!("bucket {name}: the name is taken"));
+            } else {
+                *wanted = Some(ClaimId(claim + 1_000 * u64::from(*id)));
+            }
         }
         let command = Command::Undo(UndoCommand::Rewind { account: account(1), id: *id, step: *step, page });
         world.must(command.clone());

@@ -20,8 +20,8 @@ use bulkhead_cell_index::{
     record::{BlobId, Layout, Object},
     residence, rewind,
     testing::{
-        MIB, START, World, account,
-        undo::{DAY, forget, go_back, logged, moment, size, whole},
+        MIB, START, World, account, create_bucket, delete, delete_bucket,
+        undo::{DAY, begin, finish_with_taken_names, forget, logged, moment, size, whole},
     },
     undo::{self, UndoCommand, UndoSize, transfer::LogTransfer},
 };
@@ -156,6 +156,14 @@ fn put(world: &mut World, key: &str, tag: u8) {
     world.must(Command::PutObject(put));
 }
 
+/// Rewinds account 1 in `cell`. Bucket names are unique in a fleet, so it cannot claim those of other accounts in `source`.
+fn rewind_after_move(cell: &mut World, source: &World, at: Timestamp) -> rewind::Rewind {
+    begin(cell, whole(at)).expect("within the window");
+    finish_with_taken_names(cell, |name| {
+        source.view().bucket(name).expect("memory").is_some_and(|bucket| bucket.owner != account(1))
+    })
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
@@ -187,7 +195,7 @@ proptest! {
         moving.finish();
         forget(&mut other, None);
         prop_assert_eq!(&all(&other), &expected);
-        go_back(&mut other, whole(*wanted.get(&moments)));
+        rewind_after_move(&mut other, &world, *wanted.get(&moments));
         forget(&mut world, None);
         Move::begin(&mut other, &mut world, 2).finish();
         prop_assert_eq!(&all(&world), &expected);
@@ -237,6 +245,22 @@ fn overwritten() -> (World, World, Timestamp) {
     let good = moment(&mut world);
     put(&mut world, "k", 2);
     (world, other, good)
+}
+
+#[test]
+fn a_deleted_bucket_keeps_its_history_after_a_move_back_to_a_cell_where_another_account_took_its_name() {
+    let (mut world, mut other, good) = overwritten();
+    let (expected, bucket) = (past(&world, good), bucket_id(&world, "b"));
+    world.must(delete(bucket, &["k"]));
+    world.must(delete_bucket(bucket, "b"));
+    world.must(create_bucket("b", 2, 500));
+    let theirs = bucket_id(&world, "b");
+    Move::begin(&mut world, &mut other, 1).finish();
+    let rewound = rewind_after_move(&mut other, &world, good);
+    Move::begin(&mut other, &mut world, 2).finish();
+    assert_eq!(rewound.counts.failed, 1);
+    assert_eq!(bucket_id(&world, "b"), theirs);
+    assert_eq!(past(&world, good), expected);
 }
 
 #[test]
