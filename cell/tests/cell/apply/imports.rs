@@ -9,7 +9,7 @@ use super::{
 use bulkhead_cell_index::{
     access::CorsRule,
     command::{BucketChange, Command, ObjectChange, PutObject, Refusal},
-    encryption::KeyCommand,
+    encryption::{KeyCommand, stored_bytes},
     feed::RowChange,
     identity::{Identity, IdentityChange, IdentityKind, NamedPolicy, Revision, UserKey},
     keys,
@@ -54,6 +54,23 @@ pub(super) fn change_something(world: &mut World, (name, key, what): (usize, usi
     let _ = world.run(command);
 }
 
+/// Encrypts some objects and uploads, because only encrypted blobs pass from one row of a copy to another.
+pub(super) fn encrypt_some(command: &mut Command) {
+    match command {
+        Command::PutObject(put) if put.len % 2 == 0 => {
+            put.encryption = Some(by_key(1));
+            // The index refuses an encrypted inline body that has no room for its authentication tag.
+            if let Some(body) = &mut put.body {
+                let mut sealed = body.to_vec();
+                sealed.resize(stored_bytes(u32::try_from(put.len).expect("small")) as usize, 0);
+                *body = sealed.into();
+            }
+        }
+        Command::CreateUpload { encryption, key, .. } if key.len() > 1 => *encryption = Some(by_key(1)),
+        _ => {}
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
@@ -67,12 +84,7 @@ proptest! {
         world.must(create(1, key(1, "root")));
         let mut play = |world: &mut World, (step, then): &(Step, Option<_>)| {
             let (mut command, _) = model.take(world, step);
-            // Only encrypted blobs pass from one row of a copy to another.
-            match &mut command {
-                Command::PutObject(put) if put.len % 2 == 0 => put.encryption = Some(by_key(1)),
-                Command::CreateUpload { encryption, key, .. } if key.len() > 1 => *encryption = Some(by_key(1)),
-                _ => {}
-            }
+            encrypt_some(&mut command);
             let outcome = world.run(command);
             model.learn(world, step, &outcome);
             then.iter().for_each(|then| change_something(world, *then));

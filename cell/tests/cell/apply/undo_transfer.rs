@@ -4,7 +4,7 @@ use super::{
     bucket_id,
     encryption::{by_key, create, key},
     histories::{Model, step},
-    imports::change_something,
+    imports::{change_something, encrypt_some},
     moves::{Copier, order, target},
     sweep,
 };
@@ -176,11 +176,7 @@ proptest! {
         let (mut moving, mut moments) = (Move::begin(&mut world, &mut other, 1), vec![START]);
         for (step, then, next) in &steps {
             let (mut command, _) = model.take(moving.from, step);
-            match &mut command {
-                Command::PutObject(put) if put.len % 2 == 0 => put.encryption = Some(by_key(1)),
-                Command::CreateUpload { encryption, key, .. } if key.len() > 1 => *encryption = Some(by_key(1)),
-                _ => {}
-            }
+            encrypt_some(&mut command);
             let outcome = moving.from.run(command);
             model.learn(moving.from, step, &outcome);
             then.iter().for_each(|then| change_something(moving.from, *then));
