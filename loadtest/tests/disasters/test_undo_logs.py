@@ -122,3 +122,26 @@ def test_small_objects_and_their_past_move_into_a_cell_at_its_inline_limit(fleet
     with urlopen(f"http://{fleet.addresses(f'{target}-1')['admin']}/metrics") as metrics:
         inline = int(re.search(r"\nbulkhead_cell_inline_bytes\S* (\d+)", metrics.read().decode())[1])
     assert 110_000 <= inline < 130_000, inline
+
+
+def test_a_rewind_reports_a_bucket_whose_name_was_taken_in_another_cell_and_restores_the_rest(fleet):
+    account, other = fleet.account("team"), fleet.account("other")
+    if account.cell() == other.cell():
+        fleet.run("account", "move", account.id, "--to", account.other_cell(), *WAIT)
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)
+    account.bucket("contested")
+    account.bucket("kept")
+    account.fill("contested", 1)
+    good = account.fill("kept", 1)
+    then = moment()
+    account.fill("kept", 1)
+    account.s3.delete_object(Bucket="contested", Key="k0")
+    account.s3.delete_bucket(Bucket="contested")
+    wait("the release of the name", lambda: other.s3.create_bucket(Bucket="contested"))
+    theirs = other.fill("contested", 1)
+
+    report = fleet.fails("account", "rewind", account.id, "--at", then, "--yes")
+    assert "bucket contested: the name now belongs to another account" in report, report
+    fleet.run("account", "move", account.id, "--to", other.cell(), *WAIT)
+    account.assert_holds("kept", good)
+    other.assert_holds("contested", theirs)
