@@ -69,7 +69,7 @@ verify: needs ## check formatting, lints, documentation, licences, patches of mu
 	@.ci/no-skips .ci/python
 	@.ci/no-skips .ci/javascript
 	@.ci/no-skips .ci/deny
-	@for bug in testing/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
+	@for bug in tests/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
 	@.ci/no-skips .ci/alerts
 	@.ci/no-skips .ci/terraform
 
@@ -99,11 +99,11 @@ bench-coding: build ## measure the disk space, read rate and CPU time of erasure
 
 bench-transfers: build ## measure a standby's first copy with 100 ms between regions (PREVIOUS=DIR also measures the programs in DIR)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu loadtest/tests/benchmarks/transfers.py $(BIN) $(if $(PREVIOUS),--previous $(PREVIOUS))
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH" python -Bu benchmarks/features/transfers.py $(BIN) $(if $(PREVIOUS),--previous $(PREVIOUS))
 
 bench-dedup: build ## measure deduplication, archives and copies on private clusters (PARTS='sizes put get restic'; PARTS=--help lists all)
 	@.ci/clients
-	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH:/usr/sbin" python -Bu loadtest/tests/benchmarks/run.py $(BIN) $(PARTS)
+	@PATH="$(HOME)/.cache/bulkhead/clients/bin:$$PATH:/usr/sbin" python -Bu benchmarks/features/run.py $(BIN) $(PARTS)
 
 certify: build ## certify a cell of a private cluster; writes certificate and report to ./certification (PROFILE=quick|full)
 	@$(LOADTEST) certify --private-cluster --cell $(CELL) --profile $(PROFILE)
@@ -182,11 +182,11 @@ start-time: needs ## measure the start time and memory of a chunk store with 20 
 fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/concepts/placement/
 	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/concepts/placement
 
-mutants: needs ## plant each bug of testing/mutants/list in a copy of the tree; the named test must catch it
-	@testing/mutants/run
+mutants: needs ## plant each bug of tests/mutants/list in a copy of the tree; the named test must catch it
+	@tests/mutants/run
 
 fuzz: needs ## fuzz every parser of external input, or only TARGET; needs cargo-fuzz (SECONDS=60 TARGET=policies)
-	@testing/fuzz/run $(SECONDS) $(TARGET)
+	@tests/fuzz/run $(SECONDS) $(TARGET)
 
 package: needs ## build the optimised Debian package and archive in target/package; 30 minutes or more (PGO=0 halves that)
 	@deploy/package/build

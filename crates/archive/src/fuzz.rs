@@ -39,7 +39,7 @@ fn no_bytes_from_outside_break_their_parser() {
 
 #[test]
 fn the_first_format_is_read_and_written_unchanged() {
-    let golden = include_bytes!("../../../testing/fuzz/seeds/archive_manifests/format-1");
+    let golden = include_bytes!("../../../tests/fuzz/seeds/archive_manifests/format-1");
     let (header, len) = Header::parse(golden).expect("a header");
     let entries =
         manifest::entries(&golden[len as usize..]).flat_map(|entry| manifest::line(&entry.expect("an entry")));

@@ -1,7 +1,7 @@
 //! Runs fuzz targets in ordinary tests: on their seeds, and on a fixed number of mutations of them, the same in every run.
 //!
 //! A target is a function that takes any bytes, and panics if they reveal a fault. Each crate lists those for its parsers in its module `fuzz`, which
-//! exists only for tests and for the fuzzer (`make fuzz`). The seeds of a target are the files in `testing/fuzz/seeds/NAME`.
+//! exists only for tests and for the fuzzer (`make fuzz`). The seeds of a target are the files in `tests/fuzz/seeds/NAME`.
 
 mod mutate;
 
@@ -39,7 +39,7 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
     // Tests run in the directory of their package.
     let here = std::env::current_dir().expect("a test has a directory");
     let root = here.ancestors().find(|dir| dir.join("Cargo.lock").exists()).expect("the package is in the workspace");
-    let dir = root.join("testing/fuzz/seeds").join(target);
+    let dir = root.join("tests/fuzz/seeds").join(target);
     let listed = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut files: Vec<PathBuf> = listed.map(|file| file.expect("a readable directory").path()).collect();
     files.sort_unstable();

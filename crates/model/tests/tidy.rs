@@ -45,7 +45,7 @@ const CRATES: [(&str, &[&str]); 29] = [
     // Only chooses which of them to be.
     ("bulkhead", &["service router dns cell cell-index control-plane cli loadtest"]),
     // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    ("testing/simulation", &[SHARED, CELL, "pieces cell router control-plane cli loadtest"]),
+    ("tests/simulation", &[SHARED, CELL, "pieces cell router control-plane cli loadtest"]),
 ];
 const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
 
@@ -85,7 +85,7 @@ fn sources() -> Vec<Source> {
     let root = root();
     let mut sources = Vec::new();
     for dir in
-        ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"]
+        ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "tests/simulation"]
     {
         collect(&root, &root.join(dir), &mut sources);
     }
@@ -153,9 +153,9 @@ fn crates_depend_only_in_the_allowed_direction() {
 
 #[test]
 fn the_simulation_is_a_test_and_no_library() {
-    let outside = sources().into_iter().filter(|source| source.path.starts_with("testing/simulation/"));
+    let outside = sources().into_iter().filter(|source| source.path.starts_with("tests/simulation/"));
     let broken: Vec<_> =
-        outside.map(|source| source.path).filter(|path| !path.starts_with("testing/simulation/tests/")).collect();
+        outside.map(|source| source.path).filter(|path| !path.starts_with("tests/simulation/tests/")).collect();
     assert_none("the simulation has tests alone, so that no server crate can reach another through it", &broken);
 }
 

@@ -1,0 +1,51 @@
+"""The fixtures of the end-to-end tests. pytest.ini lists the markers that configure them."""
+
+import os
+import sys
+import uuid
+from pathlib import Path
+
+import pytest
+
+pytest.register_assert_rewrite("support")
+pytest_plugins = ["support.workspace", "support.schedule", "support.report", "support.shared_fleet"]
+
+from support import shared_fleet
+from support.fleet import Fleet
+from support.workspace import programs_directory
+
+Fleet.prints_commands = True
+# The clients that were installed with this Python take precedence over those of the machine.
+os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}{os.pathsep}/usr/sbin"
+
+
+@pytest.fixture(scope="session")
+def programs():
+    """The directory with the programs under test."""
+    return programs_directory()
+
+
+@pytest.fixture
+def fleet(request, programs, scratch):
+    """A running fleet, which belongs to this test unless the test is marked `shared`."""
+    test = request.node
+    values = {}
+    for marker in reversed(list(test.iter_markers("blueprint"))):
+        values |= marker.kwargs
+    options = [option for marker in test.iter_markers("dev_options") for option in marker.args]
+
+    if test.get_closest_marker("shared"):
+        assert not values and not options, "a test cannot configure the shared fleet"
+        return shared_fleet.connect()
+
+    fleet = Fleet(programs)
+    request.addfinalizer(fleet.down)
+    if not test.get_closest_marker("unstarted"):
+        fleet.up(values, *options)
+    return fleet
+
+
+@pytest.fixture
+def account(fleet):
+    """A new account in `fleet`."""
+    return fleet.account(f"test-{uuid.uuid4().hex[:8]}")

@@ -1,0 +1,213 @@
+"""Erasure-coded data through lost AZs, lost disks and transfers. A directory stands for each disk."""
+
+import contextlib
+import os
+import shutil
+from pathlib import Path
+
+from support import dedup
+from support.fleet import DEADLINE_SECONDS, blueprint, read, wait
+from storage.test_disks import SHARED, mount
+from storage.test_repair import damaged, is_unreadable
+from deduplication.test_shared_transfers import Objects, data, place
+
+WAIT = ("--wait", DEADLINE_SECONDS)
+MIB = 1 << 20
+SIZES = {"chunk_bytes": MIB, "extent_bytes": 4 * MIB}
+CODED = {"base": "dev-coded", "after_seconds": 1, "grace_seconds": 10, "gets_per_second": 100_000} | SIZES
+coded = blueprint(name="dev", **CODED)
+
+
+class Cell:
+    """A cell of three nodes with three disks each, so that every disk holds one shard of every chunk."""
+
+    def __init__(self, fleet, name):
+        self.fleet, self.name = fleet, name
+        self.nodes = [f"{name}-{number}" for number in (1, 2, 3)]
+
+    def storage(self):
+        def reports():
+            found = [node["storage"] for node in self.fleet.json("cell", "show", self.name)["storage"]["nodes"]]
+            return all(found) and found
+
+        return wait(f"the nodes of {self.name}", reports)
+
+    def wait_for_shards_only(self, stored):
+        """Waits until `stored` bytes are coded and their copies are freed."""
+
+        def is_finished():
+            nodes = self.storage()
+            coding, live = nodes[0]["coding"], sum(extent["live"] for node in nodes for extent in node["extents"])
+            is_coded = coding["waiting_bytes"] + coding["coded_bytes"] == 0 and coding["shards_only_bytes"] >= stored
+            return is_coded and live <= 1.85 * coding["shards_only_bytes"] + 3 * coding["small_bytes"]
+
+        wait(f"coding in {self.name}", is_finished)
+
+    def wait_for_shards(self, chunks):
+        def counts():
+            return [disk["chunks"] for node in self.storage() for disk in node["disks"] if disk["state"] == "healthy"]
+
+        wait(f"{chunks} shards on each disk", lambda: [count for count in counts() if count] == [chunks] * 9)
+
+    def disks(self, node):
+        """The states of the disks without the index, by directory."""
+        disks = self.fleet.json("disk", "list", node)[0]["disks"]
+        return {Path(disk["path"]): disk["state"] for disk in disks if not disk["has_index"]}
+
+    def wait_for_disk(self, node, disk, state):
+        wait(f"{disk} to be {state}", lambda: self.disks(node)[disk] == state)
+
+    @contextlib.contextmanager
+    def without_disk(self, node):
+        disk = min(self.disks(node))
+        away = disk.rename(Path(self.fleet.dir, "unmounted"))
+        self.wait_for_disk(node, disk, "missing")
+        yield
+        away.rename(disk)
+        self.wait_for_disk(node, disk, "healthy")
+
+    def destroy_disks(self, *counts):
+        """Deletes this many disks of each node."""
+        lost = [(node, disk) for node, n in zip(self.nodes, counts, strict=True) for disk in list(self.disks(node))[:n]]
+        assert len(lost) == sum(counts)
+        for _, disk in lost:
+            shutil.rmtree(disk.rename(Path(self.fleet.dir, "destroyed")))
+        for node, disk in lost:
+            self.wait_for_disk(node, disk, "missing")
+        return lost
+
+    def replace_disks(self, lost, *options):
+        for node, disk in lost:
+            spare = mount(self.fleet, os.urandom(4).hex())
+            command = ("disk", "replace", node, disk, "--with", spare, SHARED, *options)
+            # The command is refused while another node is still rebuilding its shards.
+            wait("the replacement", lambda command=command: self.fleet.run(*command))
+
+
+def assert_readable(account, bodies):
+    """Compares whole objects, and ranges within a shard, across shards, across chunks and at the end."""
+    account.assert_holds("data", bodies)
+    for key, body in bodies.items():
+        for first in (7, MIB // 5 - 500, MIB - 500, len(body) - 1):
+            found = read(account.s3, "data", key, Range=f"bytes={first}-{first + 999}")
+            assert found == body[first : first + 1000], f"{key} at {first}: {found[:40]}"
+
+
+@coded
+def test_coded_data_survives_four_lost_disks_or_an_az_and_a_disk(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    cell = Cell(fleet, account.cell())
+    sizes = (MIB, MIB + 1, 2 * MIB - 1, 4 * MIB + 333_333)
+    bodies, chunks = {f"k{size}": data(size, size) for size in sizes}, sum(-(-size // MIB) for size in sizes)
+    for key, body in bodies.items():
+        account.s3.put_object(Bucket="data", Key=key, Body=body)
+    assert_readable(account, bodies)
+    cell.wait_for_shards_only(sum(sizes))
+    cell.wait_for_shards(chunks)
+    assert_readable(account, bodies)
+
+    lost = cell.destroy_disks(2, 2, 0)
+    assert_readable(account, bodies)
+    assert damaged(fleet) == []
+    cell.replace_disks(lost)
+    cell.wait_for_shards(chunks)
+
+    # Exactly five shards remain each time, so these reads also check the rebuilt ones.
+    for down, other in zip(cell.nodes, cell.nodes[1:] + cell.nodes[:1], strict=True):
+        with cell.without_disk(other):
+            fleet.run("node", "kill", down)
+            assert_readable(account, bodies)
+            fleet.run("node", "start", down)
+        cell.wait_for_shards(chunks)
+
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id, *WAIT)
+    away = Path(fleet.backups).rename(fleet.backups + ".away")
+    lost = cell.destroy_disks(2, 2, 1)
+    wait("the names", lambda: all(f"data/{key}" in fleet.run("health", check=False).output for key in bodies))
+    assert damaged(fleet) == [], "the disks may still return"
+    cell.replace_disks(lost, "--lost")
+    wait("the damaged objects", lambda: {key for _, key, _ in damaged(fleet)} == set(bodies))
+    wait("health", lambda: any(f"data/{key}" in fleet.run("health", check=False).output for key in bodies))
+    assert all(is_unreadable(account, key) for key in bodies)
+
+    away.rename(fleet.backups)
+    cell.wait_for_shards(chunks)
+    assert_readable(account, bodies)
+    wait("the end of the report", lambda: damaged(fleet) == [])
+
+
+def fill(objects):
+    """Writes packs, a shared blob, parts and small objects. Returns a lower bound for the bytes that will be coded."""
+    account = objects.account
+    for bucket in ("packed", "plain"):
+        account.bucket(bucket)
+    dedup.enable(account, "packed")
+    for shift in range(2):
+        objects.put(f"packed/v{shift}", b"x" * shift + data("packed", 3 * MIB))
+    for key, size in {"inline": 1_000, "small": 100_000, "large": 2 * MIB}.items():
+        objects.put(f"plain/{key}", data(key, size))
+    objects.copy("plain/large", "plain/copy")
+    upload, bodies, parts = place("plain/parts"), [data(1, 5 * MIB), data(2, 50_000)], []
+    upload["UploadId"] = account.s3.create_multipart_upload(**upload)["UploadId"]
+    for number, body in enumerate(bodies, 1):
+        etag = account.s3.upload_part(**upload, PartNumber=number, Body=body)["ETag"]
+        parts.append({"PartNumber": number, "ETag": etag})
+    account.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    objects.bodies["plain/parts"] = b"".join(bodies)
+    return 9 * MIB
+
+
+@coded
+def test_coded_objects_and_packs_survive_a_move_a_failover_and_a_restore(fleet):
+    account = fleet.account("a")
+    objects, home, other = Objects(account), Cell(fleet, account.cell()), Cell(fleet, account.other_cell())
+    stored = fill(objects)
+    home.wait_for_shards_only(stored)
+    # These objects reference data that exists only as shards.
+    objects.put("packed/later", b"later" + objects.bodies["packed/v0"])
+    objects.copy("plain/large", "plain/later")
+    objects.delete("plain/large", "packed/v0")
+    assert dedup.sizes(account, "packed")[1] < 5 * MIB
+
+    fleet.backup_target()
+    with home.without_disk(home.nodes[0]):
+        objects.check()
+        fleet.run("backup", "start", account.id, *WAIT)
+        fleet.run("backup", "stop", account.id)
+        fleet.run("account", "move", account.id, "--to", other.name, *WAIT)
+    other.wait_for_shards_only(stored)
+    objects.check()
+
+    fleet.standby(account)
+    Cell(fleet, "c3").wait_for_shards_only(stored)
+    fleet.run("account", "failover", account.id, "--yes", *WAIT)
+    assert account.cell() == "c3"
+    objects.check()
+
+    fleet.purge(account)
+    wait("the purge", lambda: not fleet.json("account", "moves")["copies"] and not fleet.json("account", "standby"))
+    fleet.run("backup", "restore", account.id, *WAIT)
+    objects.check()
+
+
+@blueprint(extent_bytes=16 * MIB)
+def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_replaced(fleet):
+    account = fleet.account("a")
+    objects = Objects(account)
+    stored = fill(objects)
+    fleet.write_blueprint("dev-coded", CODED)
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev-coded")
+    fleet.run("cell", "close", account.other_cell())
+    fleet.run("cell", "drain", account.cell(), *WAIT)
+    assert account.cell() == "c3"
+    Cell(fleet, "c3").wait_for_shards_only(stored)
+    objects.check()
+
+    fleet.run("node", "kill", "c3-1")
+    fleet.run("node", "replace", "c3-1", *WAIT)
+    fleet.run("node", "replace", "c3-2", *WAIT)
+    assert damaged(fleet) == []
+    fleet.run("node", "kill", "c3-3")
+    objects.check()
