@@ -22,11 +22,19 @@ BULKHEAD := $(BIN)/bulkhead
 LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
+# The test build shares the compiled dependencies, but does not replace the optimised programs in BIN.
+TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/test
+# End-to-end tests mostly wait, so there are more workers than cores.
+JOBS ?= $(if $(K),0,8)
+PYTEST := env BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
+STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
+
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
+.PHONY: e2e test-rust test-build needs-clients verify-rust verify-scripts release-package release-e2e release-drills
 
 help: ## list all commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
 
 up: build ## build and start a fleet with two certified cells; print endpoint and keys (PORT=9000 DATA=.bulkhead CONTROL_PLANES=1 TLS=1)
 	@$(BULKHEAD) dev up --data $(DATA) $(if $(PORT),--port $(PORT)) $(if $(CONTROL_PLANES),--control-planes $(CONTROL_PLANES)) $(if $(TLS),--tls)
@@ -37,47 +45,56 @@ down: ## stop what `make up` started; the data stays in DATA
 observe: ## run Prometheus with the alerts beside the fleet that `make up` started (PROMETHEUS=127.0.0.1:19090)
 	@deploy/monitoring/observe $(DATA) $(PROMETHEUS)
 
-test: needs ## run every test that needs no outside tool: unit tests, the simulation, and real processes under faults
-	@.ci/no-skips .ci/test own
+test: test-rust e2e ## run the Rust tests and the end-to-end tests, as CI does
+
+test-rust: needs ## run the unit tests, the simulations and the repository checks (K=name selects tests)
+	@$(STAGE)-build $(TEST_BUILD) .ci/build --profile test --workspace --bins --tests
+	@$(STAGE) $(TEST_BUILD) .ci/no-skips .ci/nextest --workspace --tests $(K)
 
 # Naming `bulkhead` too gives dependencies the features with which they are built already.
-unit: ## run the unit tests of one crate (CRATE=cell-s3)
-	cargo test -p bulkhead -p bulkhead-$(CRATE) --lib
+unit: needs ## run the unit tests of one crate (CRATE=cell-s3 K=name)
+	@$(TEST_BUILD) .ci/nextest -p bulkhead -p bulkhead-$(CRATE) --lib $(K)
 
-test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other clients, the disaster tests and the guides; installs most clients
-	@.ci/needs clients
-	@.ci/no-skips .ci/test clients
+e2e: test-build needs-clients ## run the tests with real processes and clients (K=name selects tests; JOBS=8; V=1 shows their output)
+	@$(STAGE) $(PYTEST) tests/e2e $(if $(K),-k '$(K)',-m 'not release') $(if $(V),-vs)
 
-test-console: build ## test the web console in Chromium; part of test-clients (TESTS=queues SCREENSHOTS=DIR)
-	@.ci/needs clients
-	@.ci/no-skips console/tests/run $(BIN) $(TESTS)
+test-console: test-build needs-clients ## test the web console in Chromium; part of e2e (TESTS=queues SCREENSHOTS=DIR)
+	@$(PYTEST) tests/e2e/console -k '$(subst $() , or ,$(strip $(TESTS)))'
 
-test-package: build ## package this build, and test each installation method on a clean system; needs root
-	@.ci/needs clients
-	@deploy/package/train $(BIN) 0.05
-	@PACKAGE_PROFILE=dev deploy/package/build $(CARGO_TARGET_DIR)/package-dev
-	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package-dev --uncertified package archive source container units mistakes three
+test-package: test-build needs-clients ## test each installation method on a clean system; part of e2e; needs root
+	@$(PYTEST) tests/e2e/package -m 'not release'
 
-release-check: package ## test each installation method with the optimised package, and run fleets of three and nine hosts; run it after changes to packaging, hosts or rollouts
-	@.ci/needs clients
-	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package --uncertified
+release-check: ## run what CI leaves out: all of the following four targets, which take several hours
+	@$(MAKE) --jobs 1 --keep-going release-package release-e2e release-drills mutants
 
-verify: needs ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
-	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --quiet
-	@.ci/no-skips .ci/python
-	@.ci/no-skips .ci/javascript
-	@.ci/no-skips .ci/deny
+release-package: package test-build needs-clients ## test the optimised package with each installation method, and on three and nine hosts
+	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
+
+release-e2e: test-build needs-clients ## run the long end-to-end tests, and repeat the client tests through a cell endpoint
+	@$(PYTEST) tests/e2e --ignore tests/e2e/package -m release
+	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint and not release'
+
+release-drills: chaos crash partition corrupt wipe runbooks ## run the fault drills at their full length
+
+mutants: needs ## plant each bug of tests/mutants/list in a copy of the tree; the named test must catch it
+	@tests/mutants/run
+
+verify: verify-rust verify-scripts terraform ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
+
+verify-rust: needs
+	@$(STAGE)-format cargo fmt --all --check
+	@$(STAGE)-clippy cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
+	@RUSTDOCFLAGS="-D warnings" $(STAGE)-doc cargo doc --quiet --profile test --workspace --no-deps --document-private-items
+
+verify-scripts:
+	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
 	@for bug in tests/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
-	@.ci/no-skips .ci/alerts
-	@.ci/no-skips .ci/terraform
 
 terraform: ## check and test the Terraform modules with AWS mocked; part of verify
-	@.ci/no-skips .ci/terraform
+	@$(STAGE) .ci/no-skips .ci/terraform
 
 fix: ## format the code and apply the lints' suggestions
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy --profile test --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 	@.ci/javascript --fix
 	@if command -v terraform >/dev/null; then terraform fmt -recursive terraform; fi
@@ -91,7 +108,7 @@ bench-disks: build ## measure throughput with one and six throttled disks per no
 	@$(LOADTEST) disks
 
 bench-fleet: needs ## measure an optimised control plane with stand-in cells and the load of 200 routers (CELLS=10,100,1000)
-	@.ci/build --workspace --bins --example fleet_bench --config control-plane/examples/fleet_bench/profile.toml
+	@.ci/build --workspace --bins --example fleet_bench --config benchmarks/examples/fleet_bench/profile.toml
 	@ulimit -n $$(ulimit -Hn) && $(BIN)/examples/fleet_bench --bin $(BIN) $(if $(CELLS),--cells $(CELLS))
 
 bench-coding: build ## measure the disk space, read rate and CPU time of erasure coding on private clusters
@@ -128,10 +145,10 @@ chaos: build ## kill nodes, the router and whole cells of a private cluster unde
 	@$(LOADTEST) chaos --private-cluster --rounds $(ROUNDS)
 
 sim: needs ## simulate a cell, routers and clients for a range of seeds; stop at the first that fails (SEEDS=100 FIRST=1)
-	cargo test -p bulkhead-simulation --test sim -- seeds --first $(FIRST) --count $(SEEDS)
+	@$(TEST_BUILD) cargo test --workspace --test sim -- seeds --first $(FIRST) --count $(SEEDS)
 
 sim-fleet: needs ## simulate a whole fleet with an operator; shrink the first seed that fails (SEEDS=100 FIRST=1, or RUN='SEED STEP...')
-	cargo test --workspace --test sim -- fleet $(if $(RUN),run $(RUN),seeds --first $(FIRST) --count $(SEEDS))
+	@$(TEST_BUILD) cargo test --workspace --test sim -- fleet $(if $(RUN),run $(RUN),seeds --first $(FIRST) --count $(SEEDS))
 
 runbooks: build ## inject ten common faults into a private cluster; `bulkhead health` must report each within ten seconds, and its runbook must fix it
 	@$(LOADTEST) runbooks --private-cluster
@@ -168,22 +185,19 @@ reclaim: build ## write 2 GiB, delete 90%, check that the space is freed and the
 	@$(LOADTEST) reclaim --private-cluster --seed $(SEED)
 
 table: needs ## measure memory, load time, changes and lookups of routing tables by size; needs 1 GiB of memory
-	@cargo run -p bulkhead-router --example table
+	@cargo run --example table
 
 index: needs ## measure CPU time of PUTs, GETs and listings in a cell's index by number of objects; needs 6 GiB of disk (OBJECTS=2000000)
-	@cargo run -p bulkhead-cell --example index_bench -- --objects $(OBJECTS)
+	@cargo run --example index_bench -- --objects $(OBJECTS)
 
 write-rate: needs ## apply 20,000 PUTs per second to a cell's index for 20 simulated minutes; fails if one is refused
-	@cargo run -p bulkhead-cell --example write_rate
+	@cargo run --example write_rate
 
 start-time: needs ## measure the start time and memory of a chunk store with 20 million chunks on 12 throttled disks; needs 2 GiB of memory
-	@ulimit -n $$(ulimit -Hn) && cargo run -p bulkhead-cell --example start_bench
+	@ulimit -n $$(ulimit -Hn) && cargo run --example start_bench
 
 fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/concepts/placement/
-	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/concepts/placement
-
-mutants: needs ## plant each bug of tests/mutants/list in a copy of the tree; the named test must catch it
-	@tests/mutants/run
+	@cargo run --example fleet -- --plots docs/concepts/placement
 
 fuzz: needs ## fuzz every parser of external input, or only TARGET; needs cargo-fuzz (SECONDS=60 TARGET=policies)
 	@tests/fuzz/run $(SECONDS) $(TARGET)
@@ -197,10 +211,17 @@ clean: ## remove build output; keep DATA
 # Earlier names.
 drill: chaos
 restore: rewind
+test-clients: e2e
 
 needs:
-	@.ci/needs
-	@.ci/rocksdb
+	@$(STAGE) .ci/needs
+	@$(STAGE)-rocksdb .ci/rocksdb
+
+needs-clients:
+	@$(STAGE) .ci/needs clients
 
 build: needs
-	@.ci/build --workspace --bins
+	@$(STAGE) .ci/build --workspace --bins
+
+test-build: needs
+	@$(STAGE) $(TEST_BUILD) .ci/build --profile test --workspace --bins

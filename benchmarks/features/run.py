@@ -8,7 +8,7 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "disasters"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
 
 import archives
 import buckets

@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "disasters"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
 
 from buckets import get, put, request
 from support.fleet import FAR, NEAR, Account, Fleet, wait

@@ -4,6 +4,7 @@
 
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};
+use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
 use bulkhead_control_plane::{
     agent::runner::Agent,
     directory::{
@@ -25,10 +26,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_model::{
     Blueprint, CellId, HostName, NodeId,
-    api::{
-        cell::Member,
-        control_plane::{CellNode, CellState, Figures, ReplaceStep, Replacement},
-    },
+    api::{cell::Member, control_plane::Figures},
 };
 use bulkhead_replica::{Replica, ReplicaConfig};
 use bulkhead_service::Env;
@@ -69,7 +67,7 @@ pub async fn run(kind: Kind) -> anyhow::Result<()> {
 impl Bench {
     async fn new(kind: Kind) -> anyhow::Result<Self> {
         let (fleet, env) = (
-            Fleet::new(3, 1, if kind == Kind::Terraform { Provisioned::ByTerraform } else { Provisioned::Here })?,
+            Fleet::new(1, if kind == Kind::Terraform { Provisioned::ByTerraform } else { Provisioned::Here })?,
             Env::system(),
         );
         let member = Member { node: NodeId(1), az: "az-a".parse()?, peer: "127.0.0.1:0".parse()? };

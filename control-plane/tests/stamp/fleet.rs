@@ -2,11 +2,9 @@
 
 use super::load_test::REFUSES;
 use anyhow::Context as _;
+use bulkhead_api::{Cell, CellState, Operation, StampCell, Status};
 use bulkhead_control_plane::bootstrap::BootstrapMode;
-use bulkhead_model::{
-    NodeId,
-    api::control_plane::{Cell, CellState, Operation, StampCell, Status},
-};
+use bulkhead_model::NodeId;
 use bulkhead_service::{
     auth::Token,
     client::{Client, ClientError, Endpoints},
@@ -32,7 +30,8 @@ const CALL: Duration = Duration::from_secs(60);
 /// The first port of all fleets, and how many each has. They are below the kernel's range for outgoing connections, and above the ports of the
 /// load test's clusters, which run at the same time.
 const PORTS_FROM: u16 = 26_000;
-const PORTS: u16 = 1_000;
+const PORTS: u16 = 600;
+const FLEETS_MAX: u16 = 11;
 
 /// How a wait came to its end.
 pub enum End {
@@ -57,11 +56,13 @@ pub struct Fleet {
     clock: Clock,
     /// Those that were started and not killed, by their place.
     running: BTreeMap<usize, Child>,
+    /// Holds the first port of the range, which keeps other fleets away.
+    _port_guard: TcpListener,
 }
 
 impl Fleet {
-    /// Fleets of one process have numbers, so that they do not plan the same ports. The control plane has one node, or three.
-    pub fn new(number: u16, nodes: usize, provisioned: Provisioned) -> anyhow::Result<Self> {
+    /// The control plane has one node, or three.
+    pub fn new(nodes: usize, provisioned: Provisioned) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let at = |name: &str| dir.path().join(name);
         fs::create_dir_all(at("bin"))?;
@@ -82,8 +83,10 @@ impl Fleet {
             fs::write(at(name), text)?;
         }
         let path = |name: &str| at(name).display().to_string();
-        // Another run of this test on this machine begins somewhere else.
-        let first = PORTS_FROM + number * PORTS + u16::try_from(std::process::id() % 20)? * 100;
+        let mut ranges = (0..FLEETS_MAX).map(|range| PORTS_FROM + range * PORTS);
+        let port_guard = ranges.find_map(|first| TcpListener::bind((Ipv4Addr::LOCALHOST, first)).ok());
+        let port_guard = port_guard.context("no range of ports is free")?;
+        let first = port_guard.local_addr()?.port();
         let mut free = (first..first + PORTS).filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
         let mut addresses = || free.by_ref().take(nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
         let (apis, peers): (Vec<SocketAddr>, Vec<SocketAddr>) = (addresses(), addresses());
@@ -121,7 +124,15 @@ impl Fleet {
         }
         let client = Client::new(Some(&Token::new(TOKEN)?), None);
         let endpoints = Endpoints::new(client.clone(), &apis);
-        Ok(Self { dir, apis, client, endpoints, clock: Clock::system(), running: BTreeMap::new() })
+        Ok(Self {
+            dir,
+            apis,
+            client,
+            endpoints,
+            clock: Clock::system(),
+            running: BTreeMap::new(),
+            _port_guard: port_guard,
+        })
     }
 
     /// Any node of the control plane.

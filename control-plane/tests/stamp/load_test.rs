@@ -1,9 +1,9 @@
 //! A fake load test that either passes every cell or produces no result.
 
 use anyhow::Context as _;
+use bulkhead_api::certificate::{CERTIFICATE_VERSION, Criterion, Machine, SigningKey, Statement, Threshold};
 use bulkhead_model::{
-    Blueprint, SigningKey, Timestamp,
-    certificate::{CERTIFICATE_VERSION, Criterion, Machine, Statement, Threshold},
+    Blueprint, Timestamp,
     certification::{Phase, Profile},
 };
 use bulkhead_service::build;

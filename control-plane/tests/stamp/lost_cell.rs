@@ -2,11 +2,10 @@
 
 use super::fleet::{End, Fleet, Provisioned};
 use anyhow::Context as _;
+use bulkhead_api::{CellState, CreateAccount, CreatedAccount, WrittenOffAccount};
 use bulkhead_model::{
     AccountLimits,
-    api::control_plane::{
-        CellState, ClaimBucket, Claimed, CreateAccount, CreatedAccount, Quota, Reservation, WrittenOffAccount,
-    },
+    api::control_plane::{ClaimBucket, Claimed, Quota, Reservation},
 };
 use http::Method;
 use std::time::Duration;
@@ -18,7 +17,7 @@ const STEPS: u64 = 4;
 
 /// Answers how many steps there are.
 pub async fn run() -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(4, 1, Provisioned::Here)?;
+    let mut fleet = Fleet::new(1, Provisioned::Here)?;
     let mut steps = 0;
     while write_off(&mut fleet, &format!("l{steps}"), steps + 1).await? {
         steps += 1;

@@ -2,11 +2,10 @@
 
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::Context as _;
+use bulkhead_api::{Account, Bucket, CellState, CreateAccount, CreatedAccount};
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{
-        Account, Bucket, CellState, ClaimBucket, Claimed, CreateAccount, CreatedAccount, Quota, Reservation,
-    },
+    api::control_plane::{ClaimBucket, Claimed, Quota, Reservation},
 };
 use bulkhead_service::{client::Endpoints, env::Clock};
 use http::Method;
@@ -34,7 +33,7 @@ struct Made {
 
 /// Answers the longest time in which nothing could be made.
 pub async fn run() -> anyhow::Result<Duration> {
-    let mut fleet = Fleet::new(2, 3, Provisioned::Here)?;
+    let mut fleet = Fleet::new(3, Provisioned::Here)?;
     fleet.start(None).await?;
     fleet.request("c1").await?;
     fleet.wait("c1", |state| *state == CellState::Active).await?;

@@ -12,16 +12,13 @@ mod lost_leader;
 mod node;
 mod terraform;
 
-use bulkhead_model::api::control_plane::CellState;
+use bulkhead_api::CellState;
+use conformance::Kind;
 use fleet::{End, Fleet, Provisioned};
-use std::process::ExitCode;
+use futures::future::{FutureExt as _, LocalBoxFuture, TryFutureExt as _};
+use libtest_mimic::{Arguments, Trial};
+use std::process::{Command, ExitCode};
 
-const STAMP: &str = "a_stamp_that_is_killed_at_any_step_comes_to_the_same_end";
-const LOST_LEADER: &str = "a_control_plane_that_loses_its_leader_loses_nothing_it_said_and_goes_on_without_help";
-const TERRAFORM: &str = "a_cell_that_terraform_makes_is_made_once_whatever_dies_and_leaves_nothing_behind";
-const REMOVAL: &str = "a_removal_that_is_killed_at_any_step_leaves_nothing_behind";
-const LOST_CELL: &str = "a_lost_cell_is_written_off_by_a_control_plane_that_is_killed";
-const CONFORMANCE: &str = "every_provisioner_plans_starts_replaces_and_removes_nodes_in_the_same_way";
 /// Before a step is written down, and after.
 const POINTS: [&str; 2] = ["cell-step-taken", "cell-step-recorded"];
 /// Between the start of a process and the note which it is.
@@ -33,82 +30,61 @@ const STEPS_MAX: u64 = 20;
 /// And at least so many: plan, provision, form, certify, begin the certification, judge it.
 const STEPS_MIN: u64 = 6;
 
-fn main() -> ExitCode {
-    let called = std::env::args().next().unwrap_or_default();
-    let name = called.rsplit('/').next().unwrap_or_default();
-    if name == "bulkhead-control-plane" {
-        return bulkhead_control_plane::program::main();
-    }
-    match run(name) {
-        Ok(()) => ExitCode::SUCCESS,
-        // Without the backtrace that a returned error has, which would bury it.
-        Err(error) => {
-            println!("FAILED {error:#}");
-            ExitCode::FAILURE
-        }
+fn main() -> anyhow::Result<ExitCode> {
+    let program = std::env::args().next().unwrap_or_default();
+    match program.rsplit('/').next() {
+        Some("bulkhead-control-plane") => Ok(bulkhead_control_plane::program::main()),
+        Some("bulkhead-cell") => block_on(node::run()).map(|()| ExitCode::SUCCESS),
+        Some("bulkhead-loadtest") => load_test::run().map(|()| ExitCode::SUCCESS),
+        _ => Ok(libtest_mimic::run(&Arguments::from_args(), tests()).exit_code()),
     }
 }
 
-fn run(name: &str) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    match name {
-        "bulkhead-cell" => runtime.block_on(node::run()),
-        "bulkhead-loadtest" => load_test::run(),
-        _ => {
-            let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
-            let (only, has) = (only.unwrap_or_default(), |flag| std::env::args().any(|argument| argument == flag));
-            if !has("--clients") {
-                runtime.block_on(own(&only))?;
-            }
-            if !has("--own") && TERRAFORM.contains(&only) {
-                match runtime.block_on(terraform::run())? {
-                    None => println!("test {TERRAFORM} ... ok"),
-                    Some(why) => println!("test {TERRAFORM} ... SKIPPED: {why}"),
-                }
-            }
-            Ok(())
-        }
-    }
+fn block_on(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(future)
 }
 
-/// Every test that needs no outside tool and whose name has `only` in it.
-async fn own(only: &str) -> anyhow::Result<()> {
-    if STAMP.contains(only) || REMOVAL.contains(only) {
-        walk().await?;
-    }
-    if LOST_LEADER.contains(only) {
-        let silence = lost_leader::run().await?;
-        println!("test {LOST_LEADER} ... ok (nothing could be made for {} ms at most)", silence.as_millis());
-    }
-    if LOST_CELL.contains(only) {
-        let steps = lost_cell::run().await?;
-        println!("test {LOST_CELL} ... ok ({steps} steps)");
-    }
-    if CONFORMANCE.contains(only) {
-        // Terraform's turn is in its own test, which is skipped without it.
-        conformance::run(conformance::Kind::Local).await?;
-        conformance::run(conformance::Kind::Hosts).await?;
-        println!("test {CONFORMANCE} ... ok");
-    }
-    Ok(())
+fn test(name: &str, body: fn() -> LocalBoxFuture<'static, anyhow::Result<()>>) -> Trial {
+    Trial::test(name, move || block_on(body()).map_err(|error| format!("{error:#}").into()))
+}
+
+fn tests() -> Vec<Trial> {
+    let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
+    let skips_terraform = !is_ci && Command::new("terraform").arg("-help").output().is_err();
+
+    vec![
+        test("a_stamp_or_removal_finishes_after_a_crash_at_any_step", || walk().boxed_local()),
+        test("a_control_plane_that_loses_its_leader_loses_nothing_it_said_and_goes_on_without_help", || {
+            lost_leader::run().map_ok(|pause| println!("the longest pause was {pause:?}")).boxed_local()
+        }),
+        test("a_lost_cell_is_written_off_by_a_control_plane_that_is_killed", || {
+            lost_cell::run().map_ok(|steps| println!("killed at {steps} steps")).boxed_local()
+        }),
+        // The next test covers the Terraform provisioner.
+        test("every_provisioner_plans_starts_replaces_and_removes_nodes_in_the_same_way", || {
+            conformance::run(Kind::Local).and_then(|()| conformance::run(Kind::Hosts)).boxed_local()
+        }),
+        test("a_cell_that_terraform_makes_is_made_once_whatever_dies_and_leaves_nothing_behind", || {
+            terraform::run().boxed_local()
+        })
+        .with_ignored_flag(skips_terraform),
+    ]
 }
 
 /// All points at once, each on a fleet of its own: they wait mostly for elections.
 async fn walk() -> anyhow::Result<()> {
     let [before, after] = POINTS;
-    let walks = futures::future::try_join3(walk_of(0, before), walk_of(1, after), walk_of(2, STARTS));
+    let walks = futures::future::try_join3(walk_of(before), walk_of(after), walk_of(STARTS));
     let (before, after, starts) = walks.await?;
     let steps = before.min(after);
     anyhow::ensure!(steps >= STEPS_MIN, "only {steps} steps were met: the walk does not see all of them");
     anyhow::ensure!(starts >= STARTS_MIN, "only {starts} starts were met: the walk does not see all of them");
-    println!("test {STAMP} ... ok ({steps} steps, before and after each is written down)");
-    println!("test {REMOVAL} ... ok");
     Ok(())
 }
 
 /// Every passing of one point. Answers how many there are.
-async fn walk_of(number: u16, point: &str) -> anyhow::Result<u64> {
-    let mut fleet = Fleet::new(number, 1, Provisioned::Here)?;
+async fn walk_of(point: &str) -> anyhow::Result<u64> {
+    let mut fleet = Fleet::new(1, Provisioned::Here)?;
     let mut steps = 0;
     while stamp(&mut fleet, &format!("w{steps}"), point, steps + 1).await? {
         steps += 1;

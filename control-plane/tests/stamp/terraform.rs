@@ -8,17 +8,13 @@ use super::{
     node,
 };
 use anyhow::Context as _;
-use bulkhead_model::api::control_plane::CellState;
-use std::{fs, net::SocketAddr, process::Command};
+use bulkhead_api::CellState;
+use std::{fs, net::SocketAddr};
 
 pub const MODULE: &str = include_str!("module.tf");
 
-/// Says why it was not run, where terraform is missing.
-pub async fn run() -> anyhow::Result<Option<String>> {
-    if let Err(why) = Command::new("terraform").arg("version").output() {
-        return Ok(Some(format!("terraform cannot be started: {why}")));
-    }
-    let mut fleet = Fleet::new(3, 1, Provisioned::ByTerraform)?;
+pub async fn run() -> anyhow::Result<()> {
+    let mut fleet = Fleet::new(1, Provisioned::ByTerraform)?;
     let (modules, ledger) = (fleet.at("modules"), fleet.at("ledger"));
     fs::create_dir_all(&modules)?;
     fs::write(modules.join("main.tf"), MODULE)?;
@@ -64,6 +60,5 @@ pub async fn run() -> anyhow::Result<Option<String>> {
     anyhow::ensure!(gone == 3, "of three nodes {gone} are gone");
     anyhow::ensure!(!fleet.at("cells/t1").exists(), "its files are left");
     fleet.kill().context("the control plane")?;
-    conformance::run(Kind::Terraform).await?;
-    Ok(None)
+    conformance::run(Kind::Terraform).await
 }

@@ -1,0 +1,181 @@
+//! The contents of a stand-in cell. Every account has one key and one bucket.
+
+use crate::cells::{Cell, StandIns};
+use bulkhead_api::certificate::{
+    BANDED, CERTIFICATE_VERSION, Criterion, Machine, PhaseFigures, SigningKey, Statement, Threshold,
+};
+use bulkhead_model::{
+    AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
+    api::{
+        cell::{
+            CellSummary, CellUsage, DiskCondition, DiskStorage, HeldAccount, HeldBucket, Member, MemberRole, NodeDisk,
+            NodeDiskState, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary,
+        },
+        endpoint::EndpointStatus,
+        usage::{Traffic, UsedAccount, UsedBucket, UsedPeriod},
+    },
+    certification::{Phase, Profile},
+    holdings::{Adder, HoldingsSum},
+};
+use bulkhead_moves::replication;
+use std::{net::SocketAddr, time::Duration};
+
+/// The seed of the key that signs certificates.
+pub const SEED: [u8; 32] = [7; 32];
+const BUILD: &str = "stand-in";
+
+pub fn account(account: AccountId) -> HeldAccount {
+    HeldAccount {
+        account,
+        display_name: format!("team-{account}"),
+        email: format!("{account}@example.com"),
+        epoch: Epoch(1),
+        keys: vec![format!("BKBENCHA{account}").parse().expect("20 capitals and digits")],
+        limits: Default::default(),
+        limits_version: 0,
+        quota: Default::default(),
+        reserved: Default::default(),
+        suspended: false,
+        disabled_keys: Vec::new(),
+        settings_version: 0,
+    }
+}
+
+pub fn bucket(account: AccountId) -> HeldBucket {
+    HeldBucket { bucket: format!("bucket-{account}"), account, claim: ClaimId(account.value()) }
+}
+
+pub fn holdings(accounts: &[AccountId]) -> HoldingsSum {
+    let mut adder = Adder::default();
+    for &id in accounts {
+        let (account, bucket) = (account(id), bucket(id));
+        adder.account(id, account.epoch, 0, 0);
+        adder.key(&account.keys[0], id);
+        adder.bucket(&bucket.bucket, id, bucket.claim);
+    }
+    adder.sum()
+}
+
+pub fn usage(id: AccountId, bounds: &[Timestamp]) -> UsedAccount {
+    let (bytes, traffic) = (id.value() % 1_000_003, Traffic { reads: 100, writes: 10, ..Traffic::default() });
+    let period =
+        |(&from, &to)| UsedPeriod { from, to, byte_hours: bytes, bytes, objects: 9, versions: 0, uploads: 0, traffic };
+    let periods = bounds.iter().zip(bounds.iter().skip(1)).map(period).collect();
+    let buckets = vec![UsedBucket { bucket: Some(bucket(id).bucket), periods, current: None }];
+    UsedAccount { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current: None }
+}
+
+pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
+    let mut nodes = nodes.to_vec();
+    nodes.iter_mut().for_each(|node| node.storage.now = now);
+    CellSummary { nodes }
+}
+
+pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
+    let azs = ["az-a", "az-b", "az-c"].map(|az| az.parse().expect("a label"));
+    let members: Vec<_> =
+        (1..).map(NodeId).zip(azs).zip(addresses).map(|((node, az), &peer)| Member { node, az, peer }).collect();
+    let accounts = cell.accounts.len() as u64;
+    let replication_revision = Some(replication::revision(&replication::Sources::new()));
+    let summary = |member: &Member| {
+        let (node, address) = (member.node, Some(member.peer));
+        let status = NodeStatus {
+            cell: cell.id.clone(),
+            node,
+            az: member.az.clone(),
+            blueprint_hash: fleet.blueprint_hash.clone(),
+            build: BUILD.into(),
+            ready: true,
+            serves: Some(true),
+            waits_for: Vec::new(),
+            leader: Some(NodeId(1)),
+            term: 1,
+            applied: 1,
+            members: members.clone(),
+            learners: Vec::new(),
+            roles: members.iter().map(|one| MemberRole { node: one.node, slot: one.node.0, votes: true }).collect(),
+            wiped: false,
+            missing_copies: Some(0),
+            usage: CellUsage { accounts, buckets: accounts, ..CellUsage::default() },
+            fleet: Some(FleetId(1)),
+            region: None,
+            s3: address,
+        };
+        let load = NodeLoad {
+            node,
+            isolation: true,
+            limit_units: 1,
+            held_units: 0,
+            queued: 0,
+            admitted: 0,
+            answered: 0,
+            failed: 0,
+            refused: Default::default(),
+            accounts: Vec::new(),
+        };
+        let endpoint = EndpointStatus {
+            cell: cell.id.clone(),
+            node,
+            http: address,
+            https: None,
+            redirects: false,
+            ready: true,
+            problem: None,
+            relay_problem: None,
+        };
+        let jobs = NodeJobs { node, now: Timestamp(0), jobs: Vec::new(), queues: None };
+        NodeSummary { status, load, storage: storage(member), jobs, endpoint, replication_revision }
+    };
+    members.iter().map(summary).collect()
+}
+
+fn storage(member: &Member) -> NodeStorage {
+    let (condition, (sync, read)) = (DiskCondition::Healthy, Default::default());
+    NodeStorage {
+        node: member.node,
+        az: member.az.clone(),
+        now: Timestamp(0),
+        machine_clock: None,
+        disk: DiskStorage { condition, full: false, free_bytes: Some(1 << 40), reserve_bytes: 0, sync, read },
+        disks: vec![NodeDisk { state: NodeDiskState::Healthy, has_index: true, ..NodeDisk::default() }],
+        shard_disks: None,
+        redundancy: None,
+        coding: None,
+        chunks: 0,
+        extents: Vec::new(),
+        trash: Default::default(),
+        missing: 0,
+        corrupt: 0,
+        repair_backlog: 0,
+        without_source: 0,
+        repaired_copies: 0,
+        repaired_bytes: 0,
+        freed_chunks: 0,
+        freed_bytes: 0,
+        open_epochs: 0,
+        census: Default::default(),
+        scrub: Default::default(),
+    }
+}
+
+/// A signed certificate with invented figures, so that the control plane has one to verify.
+pub fn certificate(fleet: &StandIns, cell: &Cell) -> String {
+    let figures = |phase| BANDED.iter().filter(|one| one.0 == phase).map(|one| (one.1.to_owned(), 1_000)).collect();
+    let (issued, (cpu_model, kernel)) = (fleet.env.clock.wall(), Default::default());
+    let statement = Statement {
+        version: CERTIFICATE_VERSION,
+        blueprint: "dev".into(),
+        blueprint_hash: fleet.blueprint_hash.clone(),
+        build: BUILD.into(),
+        cell: cell.id.clone(),
+        machine: Machine { cpus: 1, cpu_model, memory_bytes: 0, kernel, shared_with_load_test: true },
+        profile: Profile::Quick,
+        issued,
+        expires: issued.plus(Duration::from_hours(30 * 24)),
+        phases: Phase::ALL
+            .map(|phase| PhaseFigures { phase, began_ms: 0, lasted_ms: 1, figures: figures(phase) })
+            .into(),
+        criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
+    };
+    statement.sign(&SigningKey::from_seed(&SEED)).to_json()
+}

@@ -1,0 +1,121 @@
+//! The seeds and scenarios that `make test` runs.
+
+use crate::{
+    apart,
+    coding::scenarios::Scenario,
+    faults,
+    fleet::runner::{self, directed, replay},
+    hardware, said, seeds, totals,
+};
+use libtest_mimic::Trial;
+
+/// Seeds that the test runs, from 1 on: six of each entry of `faults::YEAR`.
+const FIXED: u64 = 96;
+/// Seeds with moves that the test runs.
+const FIXED_WITH_MOVES: u64 = 16;
+
+type Case = (&'static str, fn() -> Result<(), String>);
+
+const CELL_CASES: &[Case] = &[
+    ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
+    ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
+    ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
+    ("coding_loses_nothing_whatever_fails", coding_loses_nothing_whatever_fails),
+    ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
+    ("coding_survives_a_crash_or_power_cut_at_each_step", || seeds(Scenario::Crashes.first_seed(), 3)),
+    ("coding_leaves_nothing_of_a_deleted_blob", || seeds(Scenario::Deletions.first_seed(), 1)),
+    ("coding_keeps_the_copies_until_all_shards_are_durable", || seeds(Scenario::MissingDisk.first_seed(), 2)),
+    ("coding_survives_an_az_and_a_disk_or_four_disks", || seeds(Scenario::Losses.first_seed(), 1)),
+    ("coding_accepts_no_wrong_shard", || seeds(Scenario::WrongShard.first_seed(), 1)),
+    ("coding_that_is_behind_never_overfills_a_cell", || seeds(Scenario::CoderBehind.first_seed(), 1)),
+    ("coding_follows_a_lifecycle_transition", || seeds(Scenario::Transition.first_seed(), 1)),
+    ("coding_survives_replacements_in_cells_of_three_and_nine", || {
+        seeds(Scenario::ReplacementsOfThree.first_seed(), 2)
+    }),
+];
+
+const FLEET_CASES: &[Case] = &[
+    ("the_same_seed_gives_the_same_fleet", runner::the_same_seed_gives_the_same_fleet),
+    ("fleet_runs_that_once_failed_pass", runner::fleet_runs_that_once_failed_pass),
+    (
+        "the_fleet_keeps_its_rules_whatever_the_operator_does",
+        runner::the_fleet_keeps_its_rules_whatever_the_operator_does,
+    ),
+    ("a_lost_disk_is_reported_rebuilt_and_replaced", || {
+        replay([
+            "1 0:several-disks:0:0 0:hang-disk:0:1000 0:empty-disk:0:1000 0:add-disk:0:1000",
+            "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 12000:unmount-disk:0:1000",
+        ])
+    }),
+    ("a_move_waits_for_chunks_on_unmounted_disks", || {
+        replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
+    }),
+    ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
+        replay(["1 0:new-large-cell:0:0 0:several-disks:0:0", "2 0:new-large-cell:0:0 0:five-voters:0:0"])
+    }),
+    ("an_old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
+    ("coding_works_with_transfers_and_lost_disks", || {
+        replay([
+            "1 0:erasure-coding:0:0 0:degrade-coded-cell:0:0 5000:backup:0:1000 5000:add-standby:0:1000 9000:move:0:1000",
+            "2 0:erasure-coding:0:0 0:empty-disk:0:1000",
+            "3 0:erasure-coding:0:0 0:backup:0:1000 6000:damage-chunk:0:1000",
+            "5 0:erasure-coding:0:0 0:damage-chunk:0:1000",
+        ])
+    }),
+    ("coding_survives_replacements_by_the_operator", || replay(["1 0:erasure-coding:0:0", "4 0:erasure-coding:0:0"])),
+    ("an_old_cell_endpoint_works_during_and_after_a_move", || directed(&["endpoint-move"])),
+    ("a_cell_endpoint_stops_serving_an_account_that_has_failed_over", || {
+        directed(&["endpoint-cut-off", "endpoint-returns"])
+    }),
+    ("cell_endpoints_work_without_routers_and_control_plane", || directed(&["endpoint-alone"])),
+    ("workers_continue_without_the_control_plane", || replay(["1 0:workers-alone:0:0", "24 0:workers-alone:0:0"])),
+    ("workers_may_die_at_any_step", || {
+        replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
+    }),
+    ("workers_with_outdated_jobs_do_no_harm", || {
+        replay([
+            "1 0:workers-stale:0:0",
+            "1 0:workers-replicas:0:0",
+            "1 0:workers-backups:0:0",
+            "1 0:workers-rewind:0:0",
+        ])
+    }),
+    ("workers_outside_the_allowed_regions_carry_no_data", || replay(["1 0:workers-residency:0:0"])),
+    ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),
+];
+
+pub fn all() -> Vec<Trial> {
+    CELL_CASES.iter().chain(FLEET_CASES).map(|&(name, case)| Trial::test(name, move || Ok(case()?))).collect()
+}
+
+fn the_same_seed_gives_the_same_run() -> Result<(), String> {
+    for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES] {
+        let (first, second) = (apart(seed)?, apart(seed)?);
+        let (first, second) = (said(seed, first)?, said(seed, second)?);
+        if first != second {
+            return Err(format!("seed {seed} ran twice and differs:\n{first}{second}"));
+        }
+    }
+    Ok(())
+}
+
+fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
+    seeds(1, FIXED)
+}
+
+fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
+    seeds(hardware::FIRST_WITH_DISKS, faults::YEAR.len() as u64)?;
+    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_DISKS, 2)
+}
+
+/// Six seeds cover all schemes, and stop before the first long run.
+fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
+    if !matches!(totals(hardware::FIRST_WITH_CODING, 6)?.get("blobs_coded"), Some(1..)) {
+        return Err("no blob was coded while the faults lasted".into());
+    }
+    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_CODING, 2)
+}
+
+fn an_account_moves_whatever_fails() -> Result<(), String> {
+    seeds(faults::FIRST_WITH_MOVES, FIXED_WITH_MOVES)
+}

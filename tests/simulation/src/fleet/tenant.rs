@@ -1,0 +1,233 @@
+//! The tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal listener.
+
+use super::{
+    features::endpoints,
+    history::{Outcome, Write},
+    programs::{Cell, ENDPOINT_PORT, REGIONS, ROUTERS, number},
+    scenario::Fleet,
+};
+use crate::net::{HostId, S3_PORT, address};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bulkhead_api::CreatedAccount;
+use bulkhead_control_plane::s3::Signer;
+use bulkhead_model::AccountId;
+use bulkhead_service::client::{Body, Client, full};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use http::{HeaderMap, Method};
+use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
+use std::{convert::Infallible, fmt, net::SocketAddr, time::Duration};
+
+const TIMEOUT: Duration = Duration::from_secs(6);
+
+pub struct Tenant {
+    pub id: AccountId,
+    pub signer: Signer,
+}
+
+impl From<CreatedAccount> for Tenant {
+    fn from(CreatedAccount { account_id, access_key_id, secret_access_key, .. }: CreatedAccount) -> Self {
+        let signer = Signer { region: REGIONS[0].into(), access_key_id: access_key_id.to_string(), secret_access_key };
+        Self { id: account_id, signer }
+    }
+}
+
+/// The listener to which a request is sent.
+#[derive(Debug, Clone, Copy)]
+pub enum Entrance {
+    /// A router, or the internal listener of a node.
+    Host(HostId),
+    /// The cell endpoint of a node.
+    Endpoint(HostId),
+}
+
+impl From<HostId> for Entrance {
+    fn from(host: HostId) -> Self {
+        Self::Host(host)
+    }
+}
+
+impl Entrance {
+    fn address(self) -> SocketAddr {
+        match self {
+            Self::Host(host) => address(S3_PORT, host),
+            Self::Endpoint(node) => address(ENDPOINT_PORT, node),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub struct Request {
+    pub service: &'static str,
+    method: Method,
+    /// The path without its first slash, and the query in canonical form.
+    target: String,
+    headers: Vec<(&'static str, String)>,
+    body: Bytes,
+    via: Entrance,
+    /// The time between sending the first and the second half of the body.
+    pub body_delay: Duration,
+    /// Reads the outcome from the body of a response with a successful status.
+    pub outcome: fn(&[u8]) -> Outcome,
+}
+
+impl Request {
+    pub fn new(method: &str, target: impl Into<String>) -> Self {
+        let (method, target) = (method.parse().expect("a method"), target.into());
+        let outcome = |body: &[u8]| {
+            if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
+        };
+        Self {
+            service: "s3",
+            method,
+            target,
+            headers: Vec::new(),
+            body: Bytes::new(),
+            via: ROUTERS[0].into(),
+            body_delay: Duration::ZERO,
+            outcome,
+        }
+    }
+
+    /// A request for one version, or for a subresource of it such as `tagging`.
+    pub fn of_version(method: &str, write: &Write, subresource: Option<&str>) -> Self {
+        let version = write.version.as_ref().map(|version| format!("versionId={version}"));
+        let query: Vec<_> = subresource.map(|name| format!("{name}=")).into_iter().chain(version).collect();
+        Self::new(method, format!("{}?{}", write.path(), query.join("&")))
+    }
+
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    pub fn body(self, body: impl Into<Bytes>) -> Self {
+        let body: Bytes = body.into();
+        let digest = STANDARD.encode(Md5::digest(&body));
+        Self { body, ..self }.header("content-md5", digest)
+    }
+
+    pub fn via(self, entrance: impl Into<Entrance>) -> Self {
+        Self { via: entrance.into(), ..self }
+    }
+}
+
+fn delayed(mut body: Bytes, delay: Duration) -> Body {
+    if delay.is_zero() {
+        return full(body);
+    }
+    let halves = [(Duration::ZERO, body.split_to(body.len() / 2)), (delay, body)];
+    let stream = futures::stream::iter(halves).then(|(delay, half)| async move {
+        tokio::time::sleep(delay).await;
+        Ok::<_, Infallible>(half)
+    });
+    axum::body::Body::from_stream(stream).map_err(axum::Error::into_inner).boxed_unsync()
+}
+
+pub struct Reply {
+    /// 0 if there was no response.
+    pub status: u16,
+    pub outcome: Outcome,
+    pub body: Bytes,
+    headers: HeaderMap,
+    /// Set if the request was sent to a cell endpoint.
+    pub route: Option<endpoints::Route>,
+}
+
+impl Reply {
+    pub fn is_done(&self) -> bool {
+        self.outcome == Outcome::Done
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub fn text(&self) -> &str {
+        str::from_utf8(&self.body).unwrap_or_default()
+    }
+
+    pub fn cell(&self) -> Option<Cell> {
+        Some(number(self.header("x-amz-id-2")?.split_once('/')?.0))
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.status)?;
+        self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
+        self.route.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
+        let message = elements(self.text(), "Message").next().unwrap_or(self.text());
+        if self.is_done() { Ok(()) } else { write!(f, ": {message:.160}") }
+    }
+}
+
+/// The contents of all XML elements with this name.
+pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
+    let all: Vec<_> = document.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect();
+    all.into_iter()
+}
+
+impl Fleet {
+    pub fn tenant(&self, account: usize) -> &Tenant {
+        &self.tenants.get().expect("the accounts are set up")[account]
+    }
+
+    /// Sends a request without recording it.
+    pub async fn send(&self, account: usize, request: Request) -> Reply {
+        let Request { service, method, target, mut headers, body, via, body_delay, outcome } = request;
+        let (to, target) = (via.address(), format!("/{}", target.trim_end_matches('?')));
+        let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+        headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
+        let marker = matches!(via, Entrance::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
+        headers.extend(marker.clone().map(|marker| ("amz-sdk-invocation-id", marker)));
+        let (signer, now) = (&self.tenant(account).signer, self.env.clock.wall());
+        let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
+        let client = self.client.get_or_init(|| Client::new(None, None));
+        let mut request = client.request(method, to, &target, delayed(body, body_delay)).expect("a valid path");
+        request.headers_mut().extend(signed);
+        let mut reply = match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
+            Ok((head, body)) => {
+                let outcome = match head.status.as_u16() {
+                    200..300 => outcome(&body),
+                    300..500 | 503 => Outcome::Refused,
+                    _ => Outcome::Unknown,
+                };
+                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers, route: None }
+            }
+            Err(error) => {
+                let outcome = if error.certainly_not_sent() { Outcome::Refused } else { Outcome::Unknown };
+                Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new(), route: None }
+            }
+        };
+        if let Some(marker) = marker {
+            reply.route = Some(endpoints::route_of(self, &marker));
+            endpoints::check_route(self, account, now.0, &reply);
+        }
+        reply
+    }
+
+    /// Sends a request, and retries it as an SDK does.
+    pub async fn insist(&self, account: usize, request: Request) -> Reply {
+        for pause in [100, 400, 1_000, 2_000, 4_000] {
+            match self.send(account, request.clone()).await {
+                Reply { status: 0 | 502 | 503, .. } => self.sleep(pause).await,
+                reply => return reply,
+            }
+        }
+        self.send(account, request).await
+    }
+
+    /// Sends a request, and records it as an event of this kind.
+    pub async fn change(&self, kind: &'static str, account: usize, subject: String, request: Request) -> Reply {
+        let event = self.begin(kind, Some(account), subject.clone());
+        let reply = self.send(account, request).await;
+        self.end(event, reply.outcome);
+        self.history_mut().events[event].cell = reply.cell();
+        self.history_mut().events[event].request_id = reply.header("x-amz-request-id").map(str::to_owned);
+        self.log(format!("tenant {}: {kind} {subject}: {reply}", self.id(account)));
+        reply
+    }
+}
