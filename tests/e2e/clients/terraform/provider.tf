@@ -19,7 +19,7 @@ variable "step" {
 }
 
 resource "aws_iam_openid_connect_provider" "one" {
-  url             = "https://issuer.example.org/cluster"
+  url             = "https://issuer.invalid/cluster"
   client_id_list  = var.step > 1 ? ["backup", "sts.amazonaws.com"] : ["sts.amazonaws.com"]
   thumbprint_list = [join("", [for digit in range(40) : var.step > 1 ? "b" : "a"])]
   tags            = [{ team = "storage" }, { team = "backup", cost = "a b" }, {}][var.step - 1]

@@ -1,0 +1,13 @@
+"""Whole accounts are damaged or lost, and then restored from a backup or from the undo log."""
+
+
+def test_backups_go_to_a_bucket_with_object_lock_and_a_full_bucket_is_reported(fleet):
+    fleet.script("backups", "to_a_bucket")
+
+
+def test_the_accounts_of_a_lost_cell_come_back_from_their_backups_through_crashes_and_damage(fleet):
+    fleet.script("backups", "lost_cell")
+
+
+def test_an_account_goes_back_to_a_moment_through_crashes_and_forward_again(fleet):
+    fleet.script("restores", "everything")
