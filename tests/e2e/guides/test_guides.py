@@ -1,7 +1,8 @@
-"""Runs the commands of the guides: run.py PROGRAMS [PART_OF_A_PATH ...]
+"""Runs the commands of the guides, with one test for each page.
 
-The `sh` and `python` blocks of a page run in order, in one shell with its own network. A fleet is running and its `dev.env` is loaded, unless the page
-starts a fleet itself. Comments in the page, which readers do not see, control the test:
+The `sh` and `python` blocks of a page run in order, in one shell with its own network. A fleet is running and its
+`dev.env` is loaded, unless the page starts a fleet itself. Comments in the page, which readers do not see, control
+the test:
 
     <!-- test: COMMANDS -->    prepares or checks something; `await COMMAND` polls until COMMAND succeeds
     <!-- file: NAME -->        saves the next block as a file
@@ -12,23 +13,24 @@ starts a fleet itself. Comments in the page, which readers do not see, control t
 import os
 import re
 import shlex
-import subprocess
-import sys
-import tempfile
 import textwrap
-import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
-GUIDES = ["docs/getting-started.md", "docs/tenants/*.md", "docs/operators/*.md"]
-ISOLATED = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+import pytest
+from support.namespaces import isolated
+from support.tools import CLIENTS, REPOSITORY, run_tool
+
+DOCS = REPOSITORY / "docs"
+PAGES = sorted([DOCS / "getting-started.md", *DOCS.glob("tenants/*.md"), *DOCS.glob("operators/*.md")])
+COMMAND = re.compile(r"^(?:sudo (?:-u \w+ )?)?(?:bulkhead )?([a-z][a-z-]*(?: [a-z][a-z-]*)?)(?= |$)", re.MULTILINE)
 PIECE = re.compile(r"<!-- (test|file|status|tested by):(.*?)-->|^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 PRELUDE = r"""
 set -uo pipefail
+exec 2>&1
 ip link set lo up
+block=0
 allowed=
-trap 'code=$?; [[ " $allowed " == *" $code "* ]] || { echo "exit status $code in the block at line $block"; exit 1; }' ERR
+trap 'code=$?; [[ " $allowed " == *" $code "* ]] || { echo "status $code in the block at line $block"; exit 1; }' ERR
 await() { local until=$((SECONDS + 180)); until "$@"; do ((SECONDS < until)) || return 99; sleep 0.3; done; }
 # Certification would fail on a busy machine.
 bulkhead() {
@@ -36,82 +38,80 @@ bulkhead() {
   command bulkhead "$@"
 }
 """
+START_FLEET = """
+bulkhead dev up --blueprints "$TEST_BLUEPRINTS" >/dev/null
+. .bulkhead/dev.env
+"""
+PRELOAD_AWS = """
+aws_server=$("$AWS_CLI_PYTHON" "$REPOSITORY/tests/e2e/guides/preloaded_aws.py" serve)
+aws() { "$AWS_CLI_PYTHON" -IS "$REPOSITORY/tests/e2e/guides/preloaded_aws.py" run "$@"; }
+"""
+# The kernel would kill these processes together with the shell, but would not add their CPU time to that of the test.
+EPILOGUE = """
+[ -z "${aws_server:-}" ] || kill "$aws_server"
+bulkhead dev down --data "$HOME/.bulkhead" >/dev/null || true
+"""
 
 
 def check_tested_by(path, page, block):
-    """Checks that another test reads the page, or names the program and subcommands of each command."""
-    files = [ROOT / path] if (ROOT / path).is_file() else [file for file in (ROOT / path).iterdir() if file.is_file()]
+    """Checks that another test reads the page, or contains the program and subcommands of each command."""
+    files = [path] if path.is_file() else [file for file in path.iterdir() if file.is_file()]
     source = " ".join(file.read_text() for file in files)
     words = " ".join(re.findall(r"[\w-]+", source))
-    for command in re.findall(r"^(?:sudo (?:-u \w+ )?)?(?:bulkhead )?([a-z][a-z-]*(?: [a-z][a-z-]*)?)(?= |$)", block, re.MULTILINE):
+    for command in COMMAND.findall(block):
         assert command in words or f'"{page.name}"' in source, f"{path} does not run `{command}`"
 
 
-def script(page):
-    """Returns the page's commands as one shell script."""
-    text, parts, notes = page.read_text(), [], {}
+def shell_steps(page):
+    """Yields the shell commands for each block and each `test` comment of the page."""
+    text = page.read_text()
+    directives = {}
     for piece in PIECE.finditer(text):
-        note, value, language, block = piece.groups()
-        line, block = text.count("\n", 0, piece.start()) + 1, textwrap.dedent(block or "")
-        start = f"block={line}; echo '--- line {line}'; allowed="
-        if note == "test":
-            parts.append(f"{start}\n{textwrap.dedent(value)}")
+        directive, value, language, block = piece.groups()
+        line = text.count("\n", 0, piece.start()) + 1
+        header = f"block={line}; echo '--- line {line}'; allowed="
+        if directive == "test":
+            yield f"{header}\n{textwrap.dedent(value)}"
             continue
-        if note:
-            notes[note] = value.strip()
+        if directive:
+            directives[directive] = value.strip()
             continue
-        if "file" in notes:
-            parts.append(f"printf %s {shlex.quote(block)} >{notes['file']}")
-        elif "tested by" in notes:
-            check_tested_by(notes["tested by"], page, block)
+
+        block = textwrap.dedent(block)
+        if "file" in directives:
+            yield f"printf %s {shlex.quote(block)} >{directives['file']}"
+        elif "tested by" in directives:
+            check_tested_by(REPOSITORY / directives["tested by"], page, block)
         elif language in ("sh", "python"):
-            parts.append(f"{start}'{notes.get('status', '')}'\n{block if language == 'sh' else f'python3 -c {shlex.quote(block)}'}")
+            commands = block if language == "sh" else f"python3 -c {shlex.quote(block)}"
+            yield f"{header}'{directives.get('status', '')}'\n{commands}"
         else:
             has_commands = re.search(r"^(\$ |sudo |bulkhead |aws )", block, re.MULTILINE)
             assert language and not has_commands, f"line {line}: a block needs a language, and commands need `sh`"
-        notes = {}
-    if parts and not any("bulkhead dev up" in part for part in parts):
-        parts.insert(0, "block=0\nbulkhead dev up >/dev/null\n. .bulkhead/dev.env")
-    return "\n".join([PRELUDE, *parts, "exit 0"])
+        directives = {}
 
 
-def run(programs, page):
-    """Prints the result in the format of `cargo test`. Returns whether the page passed."""
-    began, passed = time.monotonic(), False
-    with tempfile.TemporaryDirectory(prefix="bulkhead-guide-") as home, tempfile.TemporaryFile("w+", errors="replace") as log:
-        env = {name: value for name, value in os.environ.items() if not re.match("(?i)aws_|bulkhead_|xdg_|.*_proxy", name)}
-        path = os.pathsep.join([os.path.abspath(programs), os.path.dirname(sys.executable), env["PATH"]])
-        env |= {"PATH": path, "HOME": home, "USER_HOME": env["HOME"], "REPOSITORY": str(ROOT), "AWS_EC2_METADATA_DISABLED": "true"}
-        try:
-            command = [*ISOLATED, "bash", "-c", script(page)]
-            done = subprocess.run(command, check=False, cwd=home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, timeout=900)
-            passed, reason = done.returncode == 0, ""
-        except AssertionError as error:
-            reason = str(error)
-        except subprocess.TimeoutExpired:
-            reason = "timed out"
-        log.seek(0)
-        output = log.read()
-    report = "\n" + output if os.environ.get("VERBOSE") else "" if passed else "\n" + output[-3000:]
-    if not passed:
-        # The summary of `.ci/test` shows this line.
-        ending = " | ".join(filter(None, [*output.splitlines()[-5:], reason]))
-        report += f"\nwhy: {page.relative_to(ROOT)}: {ending[-540:]}"
-    print(f"test {page.relative_to(ROOT)} ... {'ok' if passed else 'FAILED'} ({time.monotonic() - began:.1f} s){report}", flush=True)
-    return passed
-
-
-def main(programs, *parts):
-    if subprocess.run([*ISOLATED, "true"], check=False, capture_output=True).returncode:
-        print("SKIPPED: the guides were not run, because their namespaces need root")
+@pytest.mark.unstarted
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(DOCS).with_suffix("")))
+def test_guide(page, fleet, scratch):
+    steps = list(shell_steps(page))
+    if not steps:
         return
-    pages = [page for pattern in GUIDES for page in sorted(ROOT.glob(pattern)) if not parts or any(part in str(page) for part in parts)]
-    if not pages:
-        sys.exit(f"no page matches {parts}")
-    with ThreadPoolExecutor(3) as pool:
-        passed = list(pool.map(lambda page: run(programs, page), pages))
-    sys.exit(0 if all(passed) else 1)
+    if not any("bulkhead dev up" in step for step in steps):
+        steps.insert(0, START_FLEET)
+    if sum(step.count("aws ") for step in steps) > 1:
+        steps.insert(0, PRELOAD_AWS)
+    script = scratch / "guide.sh"
+    script.write_text("\n".join([PRELUDE, *steps, EPILOGUE]))
 
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+    home = scratch / "home"
+    home.mkdir()
+    env = {
+        "PATH": fleet.programs + os.pathsep + os.environ["PATH"],
+        "AWS_CLI_PYTHON": CLIENTS / "aws/bin/python",
+        "AWS_CONFIG_FILE": home / ".aws/config",
+        "REPOSITORY": REPOSITORY,
+        "TEST_BLUEPRINTS": fleet.write_blueprint("dev", {}),
+        "USER_HOME": Path.home(),
+    }
+    run_tool(*isolated("bash", script), home=home, cwd=home, env=env, timeout=900)

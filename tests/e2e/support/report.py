@@ -1,19 +1,27 @@
 """Saves the logs of failed tests and the durations of all tests, and fails skipped tests in CI."""
 
 import csv
+import fnmatch
 import os
 import re
 import shlex
 import shutil
+from pathlib import Path
 
 import pytest
-
 from support import shared_fleet
 from support.workspace import TARGET
 
 OUTPUT = TARGET / "e2e"
 OUTPUT_LINES = 30
 WARNING_LINES = 3
+
+
+def find_logs(directory):
+    # Unlike `Path.rglob`, this skips directories that vanish or whose paths are too long.
+    for parent, _, names in os.walk(directory):
+        # RocksDB's write-ahead logs have numbers for names.
+        yield from (Path(parent, name) for name in names if name == "log" or fnmatch.fnmatch(name, "[!0-9]*.log"))
 
 
 def last_warnings(log):
@@ -33,8 +41,7 @@ def save_logs(test, report):
     excerpt = [line[:300] for line in output.splitlines()[-OUTPUT_LINES:]]
     sources = [(test.funcargs or {}).get("scratch"), test.get_closest_marker("shared") and shared_fleet.data_directory()]
     for source in filter(None, sources):
-        # RocksDB's write-ahead logs have numbers for names.
-        for log in sorted(source.rglob("[!0-9]*.log")):
+        for log in sorted(find_logs(source)):
             name = log.relative_to(source)
             copy = destination / name
             copy.parent.mkdir(parents=True, exist_ok=True)
