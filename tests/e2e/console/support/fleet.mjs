@@ -1,17 +1,14 @@
-// A real fleet on loopback, and accounts with clients from the AWS SDK.
+// The fleet that test_browser.py provides, and accounts with clients from the AWS SDK.
 
-import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { createServer } from "node:net";
-import { tmpdir } from "node:os";
+import { randomUUID } from "node:crypto";
+import { readFile } from "node:fs/promises";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import { require } from "./packages.mjs";
 
 /** Only a failing test waits this long. */
 export const DEADLINE = Number(process.env.DEADLINE_SECONDS ?? 120) * 1000;
-const PORTS = 110;
 const SERVICES = ["S3", "IAM", "SQS", "STS"];
 
 process.env.AWS_EC2_METADATA_DISABLED = "true";
@@ -31,56 +28,16 @@ export async function until(description, condition) {
   throw new Error(`timed out waiting for ${description}${cause ? `: ${cause}` : ""}`);
 }
 
-function listen(port) {
-  const server = createServer().unref();
-  return new Promise((resolve) =>
-    server.on("error", () => resolve(null)).listen(port, "127.0.0.1", () => resolve(server)),
-  );
-}
-
-/** As in the disaster tests, a socket on the port after the range keeps other fleets away. */
-async function reservePorts() {
-  for (let port = 14_000; port < 19_800; port += PORTS + 1) {
-    const guard = await listen(port + PORTS);
-    if (!guard) continue;
-    const probes = await Promise.all(Array.from({ length: PORTS }, (_, i) => listen(port + i)));
-    await Promise.all(probes.map((probe) => probe && new Promise((resolve) => probe.close(resolve))));
-    if (probes.every(Boolean)) return { port, guard };
-    guard.close();
-  }
-  throw new Error("no range of ports is free");
-}
-
 export class Fleet {
   programs = process.env.BULKHEAD_BIN_DIR;
-  #accounts = 0;
-
-  /** `blueprint` overrides keys of the dev blueprint, and `flags` are passed to `dev up`. */
-  async up({
-    blueprint = { gets_per_second: 100_000, puts_per_second: 20_000, lists_per_second: 2000 },
-    flags = ["--uncertified"],
-  } = {}) {
-    Object.assign(this, await reservePorts());
-    this.dir = await mkdtemp(`${tmpdir()}/bulkhead-console-`);
-    this.data = `${this.dir}/data`;
-    this.s3Url = `http://127.0.0.1:${this.port}`;
-    this.consoleUrl = `http://127.0.0.1:${this.port + 9}`;
-    let text = await readFile(new URL("../../../blueprints/dev.toml", import.meta.url), "utf8");
-    for (const [name, value] of Object.entries({ extent_bytes: 128 << 20, ...blueprint })) {
-      const line = new RegExp(`^${name} = .*$`, "m");
-      assert.match(text, line);
-      text = text.replace(line, `${name} = ${JSON.stringify(value)}`);
-    }
-    await mkdir(`${this.dir}/blueprints`);
-    await writeFile(`${this.dir}/blueprints/dev.toml`, text);
-    this.greeting = await this.run("dev", "up", "--port", this.port, "--blueprints", "blueprints", ...flags);
-  }
-
-  async down() {
-    await this.run("dev", "down");
-    await rm(this.dir, { recursive: true });
-    this.guard.close();
-  }
+  data = process.env.FLEET_DATA;
+  port = Number(process.env.FLEET_PORT);
+  s3Url = `http://127.0.0.1:${this.port}`;
+  consoleUrl = `http://127.0.0.1:${this.port + 9}`;
+  /** A directory for the test's own files. */
+  dir = process.env.FLEET_DIR;
+  /** The output of `dev up`. It is empty for the shared fleet. */
+  greeting = process.env.FLEET_GREETING;
 
   /** Runs `bulkhead` and returns its standard output. */
   async run(...words) {
@@ -99,7 +56,7 @@ export class Fleet {
   }
 
   async account(name, ...flags) {
-    const unique = `team-${++this.#accounts}`;
+    const unique = `team-${randomUUID().slice(0, 8)}`;
     const details = ["--name", name ?? unique, "--email", `${unique}@example.org`, "--region", "us-east-1"];
     const created = await this.json("account", "create", ...details, ...flags);
     const root = new Identity(this, created.account_id, created.access_key_id, created.secret_access_key);

@@ -218,7 +218,7 @@ journey("a read-only operator sees the actions disabled", async (page) => {
 });
 
 journey("every runbook is shown in full and without Markdown syntax", async (page) => {
-  const source = await readFile(new URL("../../docs/operators/runbooks.md", import.meta.url), "utf8");
+  const source = await readFile(new URL("../../../docs/operators/runbooks.md", import.meta.url), "utf8");
   const visible = source.replace(/<!--.*?-->|\]\(.*?\)|```\w*/gs, "");
   const letters = (text) => text.replace(/[^a-z]/gi, "");
   await page.goto("/");

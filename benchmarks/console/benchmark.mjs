@@ -1,20 +1,15 @@
-// Measures the time from navigation until the first rows of a large bucket are painted. From the repository's root:
-//
-//   source .ci/node-tools
-//   BULKHEAD_BIN_DIR=target/release KEYS=1000000 node console/tests/benchmark.mjs
+// Measures the time from navigation until the first rows of a large bucket are painted. `run` starts this file.
 //
 // The bucket has KEYS objects. One in ten is in a folder of its own below `folders/`, and the rest are in `flat/`.
 
-import { resolve } from "node:path";
-import { fleet, journey, setUp, signIn } from "./support/console.mjs";
-import { fillBucket, HIGH_LIMITS } from "./support/files.mjs";
+import { fleet, journey, setUp, signIn } from "../../tests/e2e/console/support/console.mjs";
+import { fillBucket, HIGH_LIMITS } from "../../tests/e2e/console/support/files.mjs";
 
-const KEYS = Number(process.env.KEYS ?? 1_000_000);
+const KEYS = Number(process.env.KEYS);
 const FOLDERS = Math.floor(KEYS / 10);
 const SAMPLES = 11;
 
-fleet.programs = resolve(fleet.programs);
-setUp({ blueprint: { objects: Math.max(2 * KEYS, 2_000_000), puts_per_second: 100_000, lists_per_second: 2000 } });
+setUp();
 
 journey("time to the first rows", async (page) => {
   const root = await fleet.account("benchmark", "--objects", "none", ...HIGH_LIMITS);

@@ -16,7 +16,7 @@ class Laptop {
   static async create(page) {
     const home = await mkdtemp(`${fleet.dir}/laptop-`);
     await writeFile(`${home}/browser`, `#!/bin/sh\nprintf %s "$1" >"$HOME/url"\n`, { mode: 0o755 });
-    const PATH = `${fleet.programs}:${process.env.HOME}/.cache/bulkhead/clients/bin:${process.env.PATH}`;
+    const PATH = `${fleet.programs}:${process.env.PATH}`;
     const env = { PATH, HOME: home, BROWSER: `${home}/browser`, AWS_EC2_METADATA_DISABLED: "true" };
     return Object.assign(new Laptop(), { page, home, env, file: `${home}/.local/state/bulkhead/logins.json` });
   }

@@ -26,7 +26,7 @@ export async function shownCommand(page) {
 
 /** Gives a cell the results of the manual's example, because a real load test depends on the machine's speed. */
 export async function certify(cell) {
-  const example = new URL("../../../docs/concepts/certification/quick.json", import.meta.url);
+  const example = new URL("../../../../docs/concepts/certification/quick.json", import.meta.url);
   const { statement } = JSON.parse(await readFile(example));
   const { blueprint_hash } = await fleet.json("cell", "show", cell);
   const validity = { issued: Date.now(), expires: Date.now() + 30 * 86_400_000 };

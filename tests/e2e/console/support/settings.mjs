@@ -3,7 +3,6 @@
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:net";
-import { homedir } from "node:os";
 import { promisify } from "node:util";
 import { fleet, press, see, submit, until } from "./console.mjs";
 
@@ -51,7 +50,7 @@ export async function runClient(program, args, variables) {
   const url = `http://127.0.0.1:${proxy.address().port}`;
   const endpoints = (await fleet.json("node", "list")).flatMap(({ addresses }) => addresses.endpoint ?? []);
   const env = {
-    PATH: `${homedir()}/.cache/bulkhead/clients/bin:${process.env.PATH}`,
+    PATH: process.env.PATH,
     HOME: fleet.dir,
     AWS_EC2_METADATA_DISABLED: "true",
     http_proxy: url,

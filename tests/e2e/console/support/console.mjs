@@ -9,7 +9,7 @@ import { require } from "./packages.mjs";
 
 export { until } from "./fleet.mjs";
 
-const { SCREENSHOTS, FROM_TREE } = process.env;
+const { SCREENSHOTS, FROM_TREE, CHROMIUM = "chromium" } = process.env;
 const DESKTOP = { width: 1360, height: 860 };
 const PHONE = { width: 375, height: 740 };
 // The browser inherits this zone. It differs from UTC and has no ambiguous times because its clocks never change.
@@ -20,18 +20,17 @@ export const MARKUP = `<img src=x onerror="alert(1)">`;
 export const fleet = new Fleet();
 let browser;
 
-/** Starts the fleet and the browser for the tests of a file. `prepare` runs once, after the fleet has started. */
-export function setUp({ prepare, ...options } = {}) {
+/** Starts the browser for the tests of a file. `prepare` runs once before them. */
+export function setUp({ prepare } = {}) {
   before(async () => {
-    await fleet.up(options);
     await prepare?.();
-    const executablePath = execFileSync("which", ["chromium"], { encoding: "utf8" }).trim();
+    const executablePath = execFileSync("which", [CHROMIUM], { encoding: "utf8" }).trim();
     // `console.test` is an origin without TLS that the browser does not treat as localhost.
     const hosts = "MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost";
     const args = ["--disable-gpu", "--disable-quic", "--no-proxy-server", `--host-resolver-rules=${hosts}`];
     browser = await require("playwright-core").chromium.launch({ executablePath, args });
   });
-  after(() => Promise.all([browser?.close(), fleet.down()]));
+  after(() => browser?.close());
 }
 
 /**
@@ -62,7 +61,7 @@ export function journey(name, run) {
 }
 
 function serveFromTree(route) {
-  const path = new URL(route.request().url()).pathname.replace("/assets", "../../web");
+  const path = new URL(route.request().url()).pathname.replace("/assets", "../../../../console/web");
   return route.fulfill({ path: fileURLToPath(new URL(path, import.meta.url)) });
 }
 
