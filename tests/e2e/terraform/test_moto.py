@@ -1,7 +1,5 @@
 """Applies, re-plans, upgrades and destroys the modules against moto. docs/reference/aws.md says what this proves.
 
-    ~/.cache/bulkhead/clients/moto/bin/python run.py [NAME...]
-
 moto enforces few of AWS's limits, so the tests check them on the resources that the provider created.
 """
 
@@ -11,13 +9,14 @@ import hashlib
 import json
 import re
 import subprocess
-import sys
-import time
-import traceback
-from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatch
 
-from account import REGION, REPOSITORY, Environment, start
+import pytest
+from support.moto_account import REGION, Environment, start
+from support.tools import REPOSITORY
+
+# Each test takes minutes of CPU time. In CI, `terraform test` covers the same modules with a mocked provider.
+pytestmark = pytest.mark.release
 
 BLUEPRINT = REPOSITORY / "terraform/environments/example/blueprints/aws-small.json"
 BUILDS = "s3://example-storage-builds-123456789012-eu-west-1"
@@ -33,19 +32,29 @@ LOST_BY_MOTO = {
 }
 
 
+@pytest.fixture
+def aws(scratch):
+    with start(scratch) as account:
+        yield account
+
+
 def sha256(text):
     return hashlib.sha256(text.strip().encode()).hexdigest()
 
 
 def secrets(aws, prefix, *names):
-    return {name: aws.client("secretsmanager").create_secret(Name=f"{prefix}/{name}", SecretString="test")["ARN"] for name in names}
+    return {
+        name: aws.client("secretsmanager").create_secret(Name=f"{prefix}/{name}", SecretString="test")["ARN"]
+        for name in names
+    }
 
 
 def fleet_variables(aws):
     return {
         "new_fleet": True,
         "image": aws.ec2.describe_images(Owners=["amazon"])["Images"][0]["ImageId"],
-        "builds": {"version": "0.1.0", "source": f"{BUILDS}/bulkhead"} | {f"{name}_sha256": sha256(name) for name in ["cell", "router", "control_plane"]},
+        "builds": {"version": "0.1.0", "source": f"{BUILDS}/bulkhead"}
+        | {f"{name}_sha256": sha256(name) for name in ["cell", "router", "control_plane"]},
         "kms_key_arn": aws.client("kms").create_key()["KeyMetadata"]["Arn"],
         "certificate_arn": aws.client("acm").request_certificate(DomainName="s3.example.org")["CertificateArn"],
         "domains": ["s3.example.org"],
@@ -57,7 +66,9 @@ def fleet_variables(aws):
 
 
 def boot_script(aws, instance):
-    data = base64.b64decode(aws.ec2.describe_instance_attribute(InstanceId=instance, Attribute="userData")["UserData"]["Value"])
+    data = base64.b64decode(
+        aws.ec2.describe_instance_attribute(InstanceId=instance, Attribute="userData")["UserData"]["Value"]
+    )
     assert len(data) <= 16384, len(data)
     script = gzip.decompress(data).decode()
     subprocess.run(["bash", "-n"], input=script, text=True, check=True)
@@ -68,7 +79,10 @@ def boot_script(aws, instance):
 def inline_policies(aws):
     iam = aws.client("iam")
     for role in [role["RoleName"] for role in iam.list_roles()["Roles"]]:
-        yield [iam.get_role_policy(RoleName=role, PolicyName=name)["PolicyDocument"] for name in iam.list_role_policies(RoleName=role)["PolicyNames"]]
+        yield [
+            iam.get_role_policy(RoleName=role, PolicyName=name)["PolicyDocument"]
+            for name in iam.list_role_policies(RoleName=role)["PolicyNames"]
+        ]
 
 
 def filled(value):
@@ -82,12 +96,17 @@ def filled(value):
 
 def check_second_plan(plan):
     for address, change in plan.items():
-        before, after = change["before"], change["after"]
+        before = change["before"]
+        after = change["after"]
         assert before and after, (address, change["actions"])
-        changed = {path[0] for path in change.get("replace_paths", [])} or {name for name in after if filled(after[name]) != filled(before[name])}
+        changed = {path[0] for path in change.get("replace_paths", [])} or {
+            name for name in after if filled(after[name]) != filled(before[name])
+        }
         assert changed <= LOST_BY_MOTO.get(change["type"], set()), (address, changed)
         if "security_group" in change["type"]:
-            assert re.fullmatch(r"[a-zA-Z0-9. _:/()#,@\[\]+=&;{}!$*-]{0,255}", after["description"]), f"EC2 refuses the description of {address}"
+            assert re.fullmatch(r"[a-zA-Z0-9. _:/()#,@\[\]+=&;{}!$*-]{0,255}", after["description"]), (
+                f"EC2 refuses the description of {address}"
+            )
 
 
 def check_limits(aws):
@@ -99,22 +118,31 @@ def check_limits(aws):
 
 def check_connections(aws, fleet):
     """Both ends must allow each connection of a cell's node, and those from the control plane to routers."""
-    rules, network = aws.rules(), fleet["network"]
+    rules = aws.rules()
+    network = fleet["network"]
 
     def allowed(groups, egress, peers, port):
         return any(
             rule["GroupId"] in groups and rule["IsEgress"] == egress and rule["FromPort"] <= port <= rule["ToPort"]
-            for rule in rules if (rule.get("CidrIpv4") or rule.get("ReferencedGroupInfo", {}).get("GroupId")) in peers
+            for rule in rules
+            if (rule.get("CidrIpv4") or rule.get("ReferencedGroupInfo", {}).get("GroupId")) in peers
         )
 
-    router, control = [fleet["router_security_group_id"]], [fleet["control_plane"]["security_group_id"]]
+    router = [fleet["router_security_group_id"]]
+    control = [fleet["control_plane"]["security_group_id"]]
     for port in (9000, 9001):
         assert allowed(control, True, router, port) and allowed(router, False, control, port), port
     for subnet in network["subnets"]["cell"].values():
-        interface = aws.ec2.describe_network_interfaces(Filters=[{"Name": "subnet-id", "Values": [subnet["id"]]}])["NetworkInterfaces"][0]
+        interface = aws.ec2.describe_network_interfaces(Filters=[{"Name": "subnet-id", "Values": [subnet["id"]]}])[
+            "NetworkInterfaces"
+        ][0]
         node = [subnet["cidr"]] + [group["GroupId"] for group in interface["Groups"]]
         for source, target, port in [
-            (router, node, 9000), (control, node, 9000), (control, node, 9001), (node, node, 9002), (node, control, 9002),
+            (router, node, 9000),
+            (control, node, 9000),
+            (control, node, 9001),
+            (node, node, 9002),
+            (node, control, 9002),
             (node, [network["secrets_security_group_id"]], 443),
         ]:
             assert allowed(source, True, target, port) and allowed(target, False, source, port), (source, target, port)
@@ -124,10 +152,13 @@ def check_connections(aws, fleet):
 
 def check_permissions(aws, log):
     """The control plane's policy must name every action that the provider called for a cell."""
-    found = re.findall(r'^(?=.*rpc\.service=("[^"]+"|\w+))(?=.*rpc\.method=(\w+))', re.sub(r"\n\s+", " ", log), re.MULTILINE)
+    found = re.findall(
+        r'^(?=.*rpc\.service=("[^"]+"|\w+))(?=.*rpc\.method=(\w+))', re.sub(r"\n\s+", " ", log), re.MULTILINE
+    )
     called = {re.sub(r"\W", "", service).lower() + ":" + method for service, method in found}
     assert {"ec2:RunInstances", "secretsmanager:DeleteSecret"} <= called, called
-    # The provider calls these two to find the account's id. The first needs no permission, and the second is allowed to fail.
+    # The provider calls these two to find the account's id.
+    # The first needs no permission, and the second is allowed to fail.
     granted = ["sts:GetCallerIdentity", "iam:GetUser"]
     for policy in max(inline_policies(aws), key=len):
         for action in [statement["Action"] for statement in policy["Statement"]]:
@@ -136,31 +167,50 @@ def check_permissions(aws, log):
     assert not missing, f"the stamping policy lacks {missing}"
 
 
-def a_fleet_and_a_stamped_cell_are_applied_and_destroyed(aws):
+def test_fleet_and_stamped_cell_are_applied_and_destroyed(aws):
     aws.client("s3").create_bucket(Bucket=STATES, CreateBucketConfiguration={"LocationConstraint": REGION})
-    fleet = Environment(aws, "example", fleet_variables(aws) | {
-        "outbound": [VAULT],
-        "stamping": {
-            "loadtest_sha256": sha256("loadtest"),
-            "archive_sha256": sha256("archive"),
-            "terraform": {"version": "1.13.0", "source": f"{BUILDS}/terraform", "sha256": sha256("terraform")},
-            "states": {"bucket": STATES, "prefix": "cells"},
-            "headroom": {"floor_percent": 50, "cells_max": 100, "blueprint": "aws-small"},
+    fleet = Environment(
+        aws,
+        "example",
+        fleet_variables(aws)
+        | {
+            "outbound": [VAULT],
+            "stamping": {
+                "loadtest_sha256": sha256("loadtest"),
+                "archive_sha256": sha256("archive"),
+                "terraform": {"version": "1.13.0", "source": f"{BUILDS}/terraform", "sha256": sha256("terraform")},
+                "states": {"bucket": STATES, "prefix": "cells"},
+                "headroom": {"floor_percent": 50, "cells_max": 100, "blueprint": "aws-small"},
+            },
         },
-    })
+    )
     fleet.apply()
 
     # The cell gets the variables that the control plane's instances received.
     scripts = "".join(boot_script(aws, instance) for instance in aws.instances())
     common = json.loads(base64.b64decode(re.search(r"fleet\.json <<'END'\n(.*)", scripts)[1]))
-    own = {"cell": "c1", "region": REGION, "blueprint_file": str(BLUEPRINT), "blueprint_hash": sha256(BLUEPRINT.read_text())}
-    backend = [f"bucket={STATES}", "key=cells/c1.tfstate", f"region={REGION}", "use_lockfile=true", "use_path_style=true", "skip_metadata_api_check=true"]
+    own = {
+        "cell": "c1",
+        "region": REGION,
+        "blueprint_file": str(BLUEPRINT),
+        "blueprint_hash": sha256(BLUEPRINT.read_text()),
+    }
+    backend = [
+        f"bucket={STATES}",
+        "key=cells/c1.tfstate",
+        f"region={REGION}",
+        "use_lockfile=true",
+        "use_path_style=true",
+        "skip_metadata_api_check=true",
+    ]
     cell = Environment(aws, "cell", common | own, backend)
     log = aws.home / "calls.log"
     cell.env |= {"TF_LOG_PROVIDER": "debug", "TF_LOG_PATH": str(log)}
     before = aws.rules()
     cell.apply()
-    assert len({rule["GroupId"] for rule in aws.rules() if rule not in before}) == 1, "the cell added rules to shared groups"
+    assert len({rule["GroupId"] for rule in aws.rules() if rule not in before}) == 1, (
+        "the cell added rules to shared groups"
+    )
     assert len(aws.instances()) == 3 + 3 + 9
     check_limits(aws)
     check_connections(aws, common["fleet"])
@@ -175,13 +225,18 @@ def a_fleet_and_a_stamped_cell_are_applied_and_destroyed(aws):
     assert all(vpc["IsDefault"] for vpc in aws.ec2.describe_vpcs()["Vpcs"])
 
 
-def an_upgrade_keeps_every_instance_and_rule(aws):
+def test_upgrade_keeps_every_instance_and_rule(aws):
     older = aws.override("older")
     (aws.modules / "cell/legacy.tf").unlink()
-    cell = {"blueprint": "aws-small", "blueprint_hash": sha256(BLUEPRINT.read_text()), "secrets": secrets(aws, "c1", "admin_token", "peer_token", "cell_key")}
+    cell = {
+        "blueprint": "aws-small",
+        "blueprint_hash": sha256(BLUEPRINT.read_text()),
+        "secrets": secrets(aws, "c1", "admin_token", "peer_token", "cell_key"),
+    }
     fleet = Environment(aws, "example", fleet_variables(aws) | {"cells": {"c1": cell}, "outbound": [VAULT]})
     fleet.apply()
-    instances, rules = aws.instances(), {rule["SecurityGroupRuleId"] for rule in aws.rules()}
+    instances = aws.instances()
+    rules = {rule["SecurityGroupRuleId"] for rule in aws.rules()}
 
     for override in older:
         override.unlink()
@@ -191,33 +246,21 @@ def an_upgrade_keeps_every_instance_and_rule(aws):
     plan = fleet.plan("-var=transit_gateway=" + json.dumps({"id": gateway, "cidrs": [VAULT["cidr"]]}))
     changes = {address: change for address, change in plan.items() if change["actions"] != ["no-op"]}
     # An update of user data would stop and start the instance.
-    harmful = [address for address, change in changes.items() if "delete" in change["actions"] or ".aws_instance." in address]
+    harmful = [
+        address for address, change in changes.items() if "delete" in change["actions"] or ".aws_instance." in address
+    ]
     assert not harmful, harmful
     assert sum(change["actions"] == ["forget"] for change in changes.values()) == 5
     fleet.apply("plan")
     assert aws.instances() == instances and rules <= {rule["SecurityGroupRuleId"] for rule in aws.rules()}
     check_connections(aws, json.loads(fleet.run("output", "-json", "stamping"))["fleet"])
     routes = [route for table in aws.ec2.describe_route_tables()["RouteTables"] for route in table["Routes"]]
-    assert [route["DestinationCidrBlock"] for route in routes if route.get("TransitGatewayId") == gateway] == [VAULT["cidr"]]
+    assert [route["DestinationCidrBlock"] for route in routes if route.get("TransitGatewayId") == gateway] == [
+        VAULT["cidr"]
+    ]
     node = 'module.control_plane.aws_instance.node["1"]'
-    assert gzip.decompress(base64.b64decode(fleet.plan(f"-replace={node}", f"-target={node}", "-refresh=false")[node]["after"]["user_data_base64"]))
-
-
-def passes(test):
-    started, result = time.monotonic(), "ok"
-    try:
-        with start() as aws:
-            test(aws)
-    except Exception:  # noqa: BLE001
-        traceback.print_exc()
-        result = "FAILED"
-    print(f"test {test.__name__} ... {result} ({time.monotonic() - started:.1f} s)")
-    return result == "ok"
-
-
-if __name__ == "__main__":
-    tests = [a_fleet_and_a_stamped_cell_are_applied_and_destroyed, an_upgrade_keeps_every_instance_and_rule]
-    chosen = [test for test in tests if any(name in test.__name__ for name in sys.argv[1:] or [""])]
-    assert chosen, "no test has such a name"
-    with ThreadPoolExecutor() as pool:
-        sys.exit(not all(list(pool.map(passes, chosen))))
+    assert gzip.decompress(
+        base64.b64decode(
+            fleet.plan(f"-replace={node}", f"-target={node}", "-refresh=false")[node]["after"]["user_data_base64"]
+        )
+    )
