@@ -8,10 +8,11 @@ from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from support.fleet import BLUEPRINT, DEADLINE_SECONDS, wait
+from support.fleet import DEADLINE_SECONDS, wait
+from support.tools import REPOSITORY
 
 # This blueprint declares so little that a busy machine passes certification.
-MODEST = BLUEPRINT.parents[1] / "deploy/package/hosts/modest.toml"
+MODEST = REPOSITORY / "tests/e2e/package/hosts/modest.toml"
 CELL = "c3"
 
 

@@ -1,0 +1,115 @@
+"""Tests each installation method on a clean system, and fleets on several hosts."""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from support.namespaces import isolated
+from support.tools import REPOSITORY, require, run_tool
+
+HERE = Path(__file__).parent
+# systemd exits with the status of this service.
+TEST_SERVICE = """
+[Unit]
+SuccessAction=exit-force
+FailureAction=exit-force
+
+[Service]
+Type=oneshot
+TimeoutStartSec=600
+ExecStart=/srv/install-and-use units --uncertified
+StandardOutput=file:/srv/test.log
+StandardError=inherit
+"""
+
+
+class System:
+    """A writable overlay of the Debian system. `upper` holds the files that the test adds or changes."""
+
+    def __init__(self, base, directory):
+        self.base = base
+        self.directory = directory
+        self.upper = directory / "upper"
+        for name in ("upper/srv/bin", "upper/etc/systemd/system", "work", "root"):
+            (directory / name).mkdir(parents=True)
+        self.add(HERE / "install-and-use")
+
+    def add(self, file, destination=""):
+        shutil.copy(file, self.upper / "srv" / destination)
+
+    def boot(self, *command, **options):
+        mount = 'mount -t overlay overlay -o "lowerdir=$0,upperdir=upper,workdir=work" root && exec "$@"'
+        arguments = ["--mount", "sh", "-c", mount, self.base, HERE / "enter", "root", *command]
+        return run_tool("unshare", *arguments, home=self.directory, cwd=self.directory, timeout=900, **options)
+
+    def install_and_use(self, method):
+        # Certification would fail on a busy machine.
+        self.boot("/srv/install-and-use", method, "--uncertified")
+
+
+@pytest.fixture
+def system(debian_root, scratch):
+    return System(debian_root, scratch)
+
+
+def test_debian_package_is_installed_upgraded_and_purged(system, deb, next_deb):
+    system.add(deb, "first.deb")
+    system.add(next_deb)
+    system.install_and_use("package")
+
+
+def test_tar_archive_runs_a_fleet(system, packages):
+    [archive] = packages.glob("bulkhead-*.tar.gz")
+    system.add(archive)
+    system.install_and_use("archive")
+
+
+def test_programs_built_from_source_run_a_fleet(system, unpackaged_programs):
+    for program in unpackaged_programs.glob("bulkhead*"):
+        system.add(program, "bin")
+    system.install_and_use("source")
+
+
+def test_container_runs_a_fleet_on_a_read_only_root(system, deb):
+    system.add(deb)
+    system.add(REPOSITORY / "deploy/Containerfile")
+    system.install_and_use("container")
+
+
+def test_systemd_units_run_and_restart_the_services(system, deb, next_deb):
+    system.add(deb, "first.deb")
+    system.add(next_deb)
+    (system.upper / "etc/systemd/system/test.service").write_text(TEST_SERVICE)
+
+    systemd = system.boot("/lib/systemd/systemd", "--unit=test.service", "--show-status=no", check=False)
+
+    output = (system.upper / "srv/test.log").read_text()
+    assert systemd.returncode == 0, output
+
+
+def test_common_setup_mistakes_are_explained(system, deb):
+    system.add(deb, "first.deb")
+    system.install_and_use("mistakes")
+
+
+@pytest.mark.timeout(2400, func_only=True)
+@pytest.mark.parametrize("hosts", ["three", pytest.param("nine", marks=pytest.mark.release)])
+def test_fleet_on_hosts(hosts, debian_tarball, deb, scratch):
+    require("aws")
+    require("bridge")
+    command = isolated(sys.executable, "-Bu", HERE / "hosts/main.py", debian_tarball, deb, scratch, hosts)
+    env = {name: os.environ[name] for name in ("BLUEPRINT", "VERBOSE") if name in os.environ}
+
+    # The script installs the package in a chroot, where the test's TMPDIR does not exist.
+    output = run_tool(*command, home=scratch, env=env | {"TMPDIR": "/tmp"}, timeout=1800).stdout
+
+    if skipped := [line for line in output.splitlines() if "SKIPPED" in line]:
+        pytest.skip("\n".join(skipped))
+
+
+@pytest.mark.unstarted
+def test_training_workload_runs(fleet):
+    env = {"TRAINING_PORT": str(fleet.port)}
+    run_tool(REPOSITORY / "deploy/package/train", fleet.programs, 0.05, home=fleet.dir, env=env)
