@@ -1,92 +1,42 @@
 """Condition keys have their real values, and sessions have tags."""
 
-import base64
-import contextlib
-import http.server
-import json
-import threading
-import time
-import urllib.request
-import uuid
 from functools import partial
-from pathlib import Path
 
-import boto3
-from botocore.exceptions import ClientError
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
-from support.fleet import NEAR, code, moment, wait
+import pytest
+from support.errors import DENIED, INVALID, OK, outcome
+from support.fleet import NEAR, moment, wait
+from support.identities import allow_identity_providers
+from support.policies import allow, deny_if, equal, policy, tags
+from support.sessions import assume, client, issuer, role, tenant, tenants
 
-OK, DENIED, INVALID = "allowed", "AccessDenied", "ValidationError"
-CLIENTS = boto3.Session(region_name=NEAR)
-
-
-def policy(*statements):
-    return json.dumps({"Version": "2012-10-17", "Statement": statements})
-
-
-def allow(action="*", resource="*", **more):
-    return {"Effect": "Allow", "Action": action, "Resource": resource, **more}
-
-
-def deny(action, condition, resource="*", **more):
-    return allow(action, resource, Effect="Deny", Condition=condition, **more)
-
-
-def equal(values):
-    """A condition that holds only if every key is present and has its value."""
-    return {"ForAnyValue:StringEquals": values}
-
-
-def tags(**values):
-    return [{"Key": key, "Value": value} for key, value in values.items()]
-
-
-def outcome(call, **parameters):
-    try:
-        call(**parameters)
-    except ClientError as error:
-        return code(error).removesuffix("Exception")
-    return OK
-
-
-def client(account, keys, service="s3"):
-    secrets = {"aws_access_key_id": keys["AccessKeyId"], "aws_secret_access_key": keys["SecretAccessKey"], "aws_session_token": keys.get("SessionToken")}
-    return CLIENTS.client(service, endpoint_url=f"http://{account.fleet.s3_address}", **secrets)
-
-
-def tenant(fleet, name):
-    account = fleet.account(name)
-    account.iam, account.sts = account.client("iam"), account.client("sts")
-    account.bucket(name, versions=True)
-    return account
-
-
-def role(account, *statements, **trust):
-    """Creates a role with the tags team=grey and site=north, and returns its ARN."""
-    name, trust = uuid.uuid4().hex, {"Effect": "Allow", "Action": "sts:*", "Principal": {"AWS": account.id}} | trust
-    created = account.iam.create_role(RoleName=name, AssumeRolePolicyDocument=policy(trust), Tags=tags(team="grey", site="north"))
-    account.iam.put_role_policy(RoleName=name, PolicyName="own", PolicyDocument=policy(*statements or [allow()]))
-    return created["Role"]["Arn"]
-
-
-def assume(sts, arn, **more):
-    return sts.assume_role(RoleArn=arn, RoleSessionName="job", **more)["Credentials"]
+pytestmark = pytest.mark.any_endpoint
 
 
 def assert_denied_by(account, action, values, method, **parameters):
     """A Deny that requires all the values stops the call. The call succeeds if the Deny also requires a value that it lacks."""
     service, method = method.split(".")
     for more, expected in (({}, DENIED), ({"aws:SourceIdentity": "nobody"}, OK)):
-        keys = assume(account.sts, account.admin, Policy=policy(allow(), deny(action, equal(values | more))))
+        keys = assume(account.sts, account.admin, Policy=policy(allow(), deny_if(action, equal(values | more))))
         found = outcome(getattr(client(account, keys, service), method), **parameters)
         assert found == expected, f"{method} with a Deny of {action} on {values | more}: {found}"
 
 
 def keys_of_s3(account, check):
     values = {"aws:RequestTag/Stage": "prod", "aws:TagKeys": "stage"}
-    check("s3:CreateBucket", values, "s3.create_bucket", Bucket="copy", CreateBucketConfiguration={"Tags": tags(stage="prod")})
-    check("s3:PutBucketTagging", values, "s3.put_bucket_tagging", Bucket="near", Tagging={"TagSet": tags(stage="prod")})
+    check(
+        "s3:CreateBucket",
+        values,
+        "s3.create_bucket",
+        Bucket="conditions-copy",
+        CreateBucketConfiguration={"Tags": tags(stage="prod")},
+    )
+    check(
+        "s3:PutBucketTagging",
+        values,
+        "s3.put_bucket_tagging",
+        Bucket="conditions",
+        Tagging={"TagSet": tags(stage="prod")},
+    )
     values = {
         "aws:ResourceTag/stage": "prod",
         "s3:BucketTag/stage": "prod",
@@ -98,12 +48,21 @@ def keys_of_s3(account, check):
         "s3:ObjectCreationOperation": "true",
         "s3:x-amz-website-redirect-location": "/new",
     }
-    check("s3:PutObject", values, "s3.put_object", Bucket="near", Key="k", WebsiteRedirectLocation="/new")
-    check("s3:PutObject", {"s3:ObjectCreationOperation": "false"}, "s3.create_multipart_upload", Bucket="near", Key="k")
+    check("s3:PutObject", values, "s3.put_object", Bucket="conditions", Key="k", WebsiteRedirectLocation="/new")
+    check(
+        "s3:PutObject",
+        {"s3:ObjectCreationOperation": "false"},
+        "s3.create_multipart_upload",
+        Bucket="conditions",
+        Key="k",
+    )
     # The caller who starts an upload needs no permission to abort it, but a Deny in its session policy applies.
-    s3 = client(account, assume(account.sts, account.admin, Policy=policy(allow(), allow("s3:AbortMultipartUpload", Effect="Deny"))))
-    upload = s3.create_multipart_upload(Bucket="near", Key="k")["UploadId"]
-    assert outcome(s3.abort_multipart_upload, Bucket="near", Key="k", UploadId=upload) == DENIED
+    s3 = client(
+        account,
+        assume(account.sts, account.admin, Policy=policy(allow(), allow("s3:AbortMultipartUpload", Effect="Deny"))),
+    )
+    upload = s3.create_multipart_upload(Bucket="conditions", Key="k")["UploadId"]
+    assert outcome(s3.abort_multipart_upload, Bucket="conditions", Key="k", UploadId=upload) == DENIED
 
 
 def keys_of_iam(account, check):
@@ -113,50 +72,114 @@ def keys_of_iam(account, check):
     values = {"iam:PolicyARN": arn, "iam:ResourceTag/team": "red", "aws:ResourceTag/team": "red"}
     check("iam:AttachUserPolicy", values, "iam.attach_user_policy", UserName="app", PolicyArn=arn)
     check("iam:UntagUser", {"aws:TagKeys": "team"}, "iam.untag_user", UserName="app", TagKeys=["team"])
-    values = {"sts:ExternalId": "ext", "sts:RoleSessionName": "job", "sts:SourceIdentity": "origin", "sts:TransitiveTagKeys": "a"}
+    values = {
+        "sts:ExternalId": "ext",
+        "sts:RoleSessionName": "job",
+        "sts:SourceIdentity": "origin",
+        "sts:TransitiveTagKeys": "a",
+    }
     values |= {"aws:RequestTag/a": "b", "aws:ResourceTag/team": "grey"}
-    sent = {"ExternalId": "ext", "RoleSessionName": "job", "SourceIdentity": "origin", "Tags": tags(a="b"), "TransitiveTagKeys": ["a"]}
+    sent = {
+        "ExternalId": "ext",
+        "RoleSessionName": "job",
+        "SourceIdentity": "origin",
+        "Tags": tags(a="b"),
+        "TransitiveTagKeys": ["a"],
+    }
     check("sts:AssumeRole", values, "sts.assume_role", RoleArn=account.admin, **sent)
 
 
 def keys_of_kms(account, check):
     kms = account.client("kms")
-    kind = {"kms:KeySpec": "SYMMETRIC_DEFAULT", "kms:KeyUsage": "ENCRYPT_DECRYPT", "kms:KeyOrigin": "AWS_KMS", "kms:MultiRegion": "false"}
-    check("kms:CreateKey", kind | {"kms:BypassPolicyLockoutSafetyCheck": "true"}, "kms.create_key", BypassPolicyLockoutSafetyCheck=True)
+    kind = {
+        "kms:KeySpec": "SYMMETRIC_DEFAULT",
+        "kms:KeyUsage": "ENCRYPT_DECRYPT",
+        "kms:KeyOrigin": "AWS_KMS",
+        "kms:MultiRegion": "false",
+    }
+    check(
+        "kms:CreateKey",
+        kind | {"kms:BypassPolicyLockoutSafetyCheck": "true"},
+        "kms.create_key",
+        BypassPolicyLockoutSafetyCheck=True,
+    )
     key = kms.create_key()["KeyMetadata"]["KeyId"]
     for alias in ("alias/one", "alias/two"):
         kms.create_alias(AliasName=alias, TargetKeyId=key)
     # A second tag whose key differs in case must not hide the first.
     both = [{"TagKey": "a", "TagValue": "b"}, {"TagKey": "A", "TagValue": "c"}]
     check("kms:TagResource", {"aws:RequestTag/a": "b"}, "kms.tag_resource", KeyId=key, Tags=both)
-    keys = assume(account.sts, account.admin, Policy=policy(allow(), deny("*", {"StringEquals": {"aws:ResourceTag/a": "b"}})))
+    keys = assume(
+        account.sts, account.admin, Policy=policy(allow(), deny_if("*", {"StringEquals": {"aws:ResourceTag/a": "b"}}))
+    )
     assert outcome(client(account, keys, "kms").describe_key, KeyId=key) == DENIED
-    values = kind | {"kms:ResourceAliases": "alias/two", "aws:ResourceTag/a": "b", "aws:ResourceAccount": account.id, "aws:PrincipalTag/team": "grey"}
-    named, at = {"kms:RequestAlias": "alias/one"}, {"Bucket": "near", "Key": "secret"}
+    values = kind | {
+        "kms:ResourceAliases": "alias/two",
+        "aws:ResourceTag/a": "b",
+        "aws:ResourceAccount": account.id,
+        "aws:PrincipalTag/team": "grey",
+    }
+    named, at = {"kms:RequestAlias": "alias/one"}, {"Bucket": "conditions", "Key": "secret"}
     check("kms:DescribeKey", values | named, "kms.describe_key", KeyId="alias/one")
-    values |= {"aws:ViaAWSService": "true", "aws:CalledVia": "s3.amazonaws.com", "kms:EncryptionAlgorithm": "SYMMETRIC_DEFAULT"}
-    check("kms:GenerateDataKey", values | named, "s3.put_object", **at, ServerSideEncryption="aws:kms", SSEKMSKeyId="alias/one")
+    values |= {
+        "aws:ViaAWSService": "true",
+        "aws:CalledVia": "s3.amazonaws.com",
+        "kms:EncryptionAlgorithm": "SYMMETRIC_DEFAULT",
+    }
+    check(
+        "kms:GenerateDataKey",
+        values | named,
+        "s3.put_object",
+        **at,
+        ServerSideEncryption="aws:kms",
+        SSEKMSKeyId="alias/one",
+    )
     check("kms:Decrypt", values, "s3.get_object", **at)
-    check("kms:GenerateDataKey", {"kms:ResourceAliases": "alias/aws/s3"}, "s3.put_object", **at, ServerSideEncryption="aws:kms")
+    check(
+        "kms:GenerateDataKey",
+        {"kms:ResourceAliases": "alias/aws/s3"},
+        "s3.put_object",
+        **at,
+        ServerSideEncryption="aws:kms",
+    )
     check("kms:*", {"kms:RotationPeriodInDays": "365"}, "kms.enable_key_rotation", KeyId=key)
-    check("kms:*", {"kms:ScheduleKeyDeletionPendingWindowInDays": "7"}, "kms.schedule_key_deletion", KeyId=key, PendingWindowInDays=7)
+    check(
+        "kms:*",
+        {"kms:ScheduleKeyDeletionPendingWindowInDays": "7"},
+        "kms.schedule_key_deletion",
+        KeyId=key,
+        PendingWindowInDays=7,
+    )
 
 
 def keys_of_replication(account, check):
     service = "s3.amazonaws.com"
-    account.s3.put_bucket_versioning(Bucket="copy", VersioningConfiguration={"Status": "Enabled"})
+    account.s3.put_bucket_versioning(Bucket="conditions-copy", VersioningConfiguration={"Status": "Enabled"})
     trusted = equal({"aws:PrincipalIsAWSService": "true", "aws:PrincipalServiceName": service})
     recent = {"DateGreaterThan": {"aws:TokenIssueTime": "2020-01-01", "aws:CurrentTime": "2020-01-01"}}
-    arn = role(account, allow(Condition=equal({"aws:PrincipalTag/team": "grey"}) | recent), Principal={"Service": service}, Condition=trusted)
-    rules = {"Role": arn, "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::copy"}}]}
-    values = {"iam:PassedToService": service, "iam:AssociatedResourceArn": "arn:aws:s3:::near", "iam:ResourceTag/team": "grey"}
-    check("iam:PassRole", values, "s3.put_bucket_replication", Bucket="near", ReplicationConfiguration=rules)
-    account.s3.put_object(Bucket="near", Key="replicated")
-    wait("the replica", lambda: account.s3.head_object(Bucket="copy", Key="replicated"))
+    arn = role(
+        account,
+        allow(Condition=equal({"aws:PrincipalTag/team": "grey"}) | recent),
+        Principal={"Service": service},
+        Condition=trusted,
+    )
+    rules = {
+        "Role": arn,
+        "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::conditions-copy"}}],
+    }
+    values = {
+        "iam:PassedToService": service,
+        "iam:AssociatedResourceArn": "arn:aws:s3:::conditions",
+        "iam:ResourceTag/team": "grey",
+    }
+    check("iam:PassRole", values, "s3.put_bucket_replication", Bucket="conditions", ReplicationConfiguration=rules)
+    account.s3.put_object(Bucket="conditions", Key="replicated")
+    wait("the replica", lambda: account.s3.head_object(Bucket="conditions-copy", Key="replicated"))
 
 
+@pytest.mark.shared
 def test_a_deny_sees_the_values_of_condition_keys(fleet):
-    account = tenant(fleet, "near")
+    account = tenant(fleet, "conditions")
     account.admin = role(account)
     for keys in (keys_of_s3, keys_of_iam, keys_of_kms, keys_of_replication):
         keys(account, partial(assert_denied_by, account))
@@ -173,7 +196,9 @@ def assert_sees(account, keys, expected):
 def tags_of_roles(near):
     arn, plain = role(near), role(near, Action="sts:AssumeRole")
     assert_sees(near, assume(near.sts, plain), "grey/north/none")
-    keys = assume(near.sts, arn, Tags=tags(Team="red", site="south"), TransitiveTagKeys=["team"], SourceIdentity="origin")
+    keys = assume(
+        near.sts, arn, Tags=tags(Team="red", site="south"), TransitiveTagKeys=["team"], SourceIdentity="origin"
+    )
     assert_sees(near, keys, "red/south/origin")
     for _ in range(2):
         chained = client(near, keys, "sts")
@@ -204,55 +229,30 @@ def tags_of_users(near):
     sts = client(near, keys, "sts")
     assert_sees(near, keys, "blue/none/none")
     assert_sees(near, sts.get_session_token()["Credentials"], "blue/none/none")
-    assert_sees(near, sts.get_federation_token(Name="guest", Policy=policy(allow()), Tags=tags(site="west"))["Credentials"], "blue/west/none")
+    assert_sees(
+        near,
+        sts.get_federation_token(Name="guest", Policy=policy(allow()), Tags=tags(site="west"))["Credentials"],
+        "blue/west/none",
+    )
     # Tags that do not fit in a voucher are unknown, not absent.
     s3 = client(near, user("large", **{f"key{n}": "v" * 256 for n in range(49)}))
     assert outcome(s3.put_object, Bucket="far", Key="none/none/none") == DENIED
     s3.list_objects_v2(Bucket="far")
 
 
-@contextlib.contextmanager
-def issuer():
-    """Serves an identity provider on loopback. Yields its URL and a function that signs claims."""
-    key = rsa.generate_private_key(65537, 2048)
-
-    def encoded(data):
-        return base64.urlsafe_b64encode(data).decode().rstrip("=")
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            public = {"kty": "RSA", "kid": "1", "e": "AQAB", "n": encoded(key.public_key().public_numbers().n.to_bytes(256, "big"))}
-            self.send_response_only(200)
-            self.end_headers()
-            self.wfile.write(json.dumps({"issuer": url, "jwks_uri": f"{url}/keys", "keys": [public]}).encode())
-
-    def sign(claims):
-        claims = claims | {"iss": url, "sub": "pod", "aud": "sts", "iat": time.time(), "exp": time.time() + 900}
-        signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
-        return f"{signed}.{encoded(key.sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256()))}"
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        url = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield url, sign
-        finally:
-            server.shutdown()
-
-
-def metrics(fleet, node):
-    address = json.loads(Path(fleet.data, "run", f"{node}.json").read_text())["addresses"]["admin"]
-    with urllib.request.urlopen(f"http://{address}/metrics") as response:
-        return response.read().decode()
-
-
 def tags_of_web_identities(near, url, sign):
     def exchange(arn, claims):
-        return near.sts.assume_role_with_web_identity(RoleArn=arn, RoleSessionName="pod", WebIdentityToken=sign(claims))["Credentials"]
+        return near.sts.assume_role_with_web_identity(
+            RoleArn=arn, RoleSessionName="pod", WebIdentityToken=sign(claims)
+        )["Credentials"]
 
     provider = near.iam.create_open_id_connect_provider(Url=url, ClientIDList=["sts"])["OpenIDConnectProviderArn"]
     trust, claim = {"Principal": {"Federated": provider}}, "https://aws.amazon.com/tags"
-    arn = role(near, allow(Condition=equal({"aws:FederatedProvider": provider, f"{url.removeprefix('http://')}:sub": "pod"})), **trust)
+    arn = role(
+        near,
+        allow(Condition=equal({"aws:FederatedProvider": provider, f"{url.removeprefix('http://')}:sub": "pod"})),
+        **trust,
+    )
     nested = {claim: {"principal_tags": {"team": ["red"]}, "transitive_tag_keys": ["team"]}}
     flat = {f"{claim}/principal_tags/team": "red", f"{claim}/transitive_tag_keys": ["team"]}
     for claims in (nested, flat):
@@ -260,27 +260,37 @@ def tags_of_web_identities(near, url, sign):
         assert_sees(near, keys, "red/north/origin")
         assert_sees(near, assume(client(near, keys, "sts"), role(near)), "red/north/origin")
     assert outcome(exchange, arn=role(near, Action="sts:AssumeRoleWithWebIdentity", **trust), claims=nested) == DENIED
-    assert outcome(exchange, arn=arn, claims={claim: {"principal_tags": {"team": ["red", "blue"]}}}) == "InvalidIdentityToken"
+    assert (
+        outcome(exchange, arn=arn, claims={claim: {"principal_tags": {"team": ["red", "blue"]}}})
+        == "InvalidIdentityToken"
+    )
 
 
 def test_session_tags_and_issue_times_count_in_every_cell(fleet):
-    near, far = tenant(fleet, "near"), tenant(fleet, "far")
-    if near.cell() == far.cell():
-        fleet.run("account", "move", far.id, "--to", far.other_cell())
+    near, far = tenants(fleet)
     old, revoked = assume(near.sts, role(near)), {"DateLessThan": {"aws:TokenIssueTime": moment()}}
-    own, who = "${aws:PrincipalTag/team, 'none'}/${aws:PrincipalTag/Site, 'none'}/${aws:SourceIdentity, 'none'}", {"Principal": {"AWS": near.id}}
+    own, who = (
+        "${aws:PrincipalTag/team, 'none'}/${aws:PrincipalTag/Site, 'none'}/${aws:SourceIdentity, 'none'}",
+        {"Principal": {"AWS": near.id}},
+    )
     for owner, bucket in ((near, "near"), (far, "far")):
         arn = f"arn:aws:s3:::{bucket}"
         others = {"Effect": "Deny", "Action": "s3:PutObject", "NotResource": f"{arn}/{own}", **who}
-        statements = allow("s3:*", [arn, f"{arn}/*"], **who), others, deny("s3:DeleteObject", revoked, f"{arn}/*", **who)
+        statements = (
+            allow("s3:*", [arn, f"{arn}/*"], **who),
+            others,
+            deny_if("s3:DeleteObject", revoked, f"{arn}/*", **who),
+        )
         owner.s3.put_bucket_policy(Bucket=bucket, Policy=policy(*statements))
-        found = [outcome(client(near, keys).delete_object, Bucket=bucket, Key="k") for keys in (old, assume(near.sts, role(near)))]
+        found = [
+            outcome(client(near, keys).delete_object, Bucket=bucket, Key="k")
+            for keys in (old, assume(near.sts, role(near)))
+        ]
         assert found == [DENIED, OK], f"{bucket}: {found}"
     keys = tags_of_roles(near)
     tags_of_users(near)
     with issuer() as (url, sign):
-        fleet.run("setting", "set", "cell.identity-provider-hosts", url, "--bake-seconds", 0)
-        wait("the setting", lambda: all(url in metrics(fleet, f"{near.cell()}-{n}") for n in (1, 2, 3)))
+        allow_identity_providers(fleet, url)
         tags_of_web_identities(near, url, sign)
     fleet.run("account", "move", near.id, "--to", far.cell())
     assert_sees(near, keys, "red/north/origin")

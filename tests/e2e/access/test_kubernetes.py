@@ -14,12 +14,15 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
 from botocore.exceptions import ClientError
 from support.fleet import DEADLINE_SECONDS, code, reserve_ports, wait
+from support.identities import allow_identity_providers
+from support.tools import CLIENTS, require, run_tool
 
-# Installed by .ci/clients.
-INSTALLED = Path.home() / ".cache/bulkhead/clients"
-PROGRAMS = {"etcd": INSTALLED / "etcd/bin/etcd", "kube-apiserver": INSTALLED / "kubernetes-server/bin/kube-apiserver"}
+pytestmark = pytest.mark.any_endpoint
+
+PROGRAMS = {"etcd": CLIENTS / "etcd/bin/etcd", "kube-apiserver": CLIENTS / "kubernetes-server/bin/kube-apiserver"}
 AUDIENCE, SUBJECT = "sts.amazonaws.com", "system:serviceaccount:shop:web"
 
 
@@ -30,23 +33,37 @@ class Cluster:
         self.stack, self.dir, self.processes = stack, directory, {}
         self.port, guard = reserve_ports()
         stack.enter_context(guard)
-        self.issuer, self.ca, self.admin = f"https://127.0.0.1:{self.port}", directory / "apiserver.crt", os.urandom(16).hex()
+        self.issuer, self.ca, self.admin = (
+            f"https://127.0.0.1:{self.port}",
+            directory / "apiserver.crt",
+            os.urandom(16).hex(),
+        )
         self.advertised = stack.enter_context(socket.create_server(("127.0.0.2", self.port)))
         directory.mkdir()
         (directory / "users.csv").write_text(f"{self.admin},admin,1,system:masters\n")
-        subprocess.run(["openssl", "genrsa", "-out", directory / "sa.key", "2048"], check=True, capture_output=True)
+        subprocess.run(
+            [require("openssl"), "genrsa", "-out", directory / "sa.key", "2048"], check=True, capture_output=True
+        )
         etcd, peer = (f"http://127.0.0.1:{self.port + n}" for n in (1, 2))
-        self.start("etcd", f"""--listen-client-urls={etcd} --advertise-client-urls={etcd}
-            --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}""")
-        self.start("kube-apiserver", f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --secure-port={self.port} --cert-dir=.
+        self.start(
+            "etcd",
+            f"""--listen-client-urls={etcd} --advertise-client-urls={etcd}
+            --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}""",
+        )
+        self.start(
+            "kube-apiserver",
+            f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --secure-port={self.port} --cert-dir=.
             --advertise-address=127.0.0.2 --endpoint-reconciler-type=none --service-cluster-ip-range=127.1.0.0/24
             --authorization-mode=Node,RBAC --token-auth-file=users.csv --service-account-key-file=sa.key --service-account-signing-key-file=sa.key
-            --service-account-issuer={self.issuer} --service-account-issuer=https://kubernetes.default.svc.cluster.local""")
+            --service-account-issuer={self.issuer} --service-account-issuer=https://kubernetes.default.svc.cluster.local""",
+        )
         wait("the API server", self.is_ready)
 
     def start(self, name, flags):
         with (self.dir / f"{name}.log").open("w") as log:
-            process = subprocess.Popen([PROGRAMS[name], *flags.split()], cwd=self.dir, env={}, stdout=log, stderr=log)
+            process = subprocess.Popen(
+                [require(PROGRAMS[name]), *flags.split()], cwd=self.dir, env={}, stdout=log, stderr=log
+            )
         self.processes[name] = self.stack.enter_context(process)
         self.stack.callback(process.kill)
 
@@ -59,7 +76,9 @@ class Cluster:
             return False
 
     def request(self, method, path, body=None, headers=None):
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=DEADLINE_SECONDS, context=ssl.create_default_context(cafile=self.ca))
+        connection = http.client.HTTPSConnection(
+            "127.0.0.1", self.port, timeout=DEADLINE_SECONDS, context=ssl.create_default_context(cafile=self.ca)
+        )
         try:
             connection.request(method, path, body, headers or {})
             response = connection.getresponse()
@@ -68,7 +87,12 @@ class Cluster:
             connection.close()
 
     def create(self, path, **resource):
-        status, body = self.request("POST", path, json.dumps(resource), {"Authorization": f"Bearer {self.admin}", "Content-Type": "application/json"})
+        status, body = self.request(
+            "POST",
+            path,
+            json.dumps(resource),
+            {"Authorization": f"Bearer {self.admin}", "Content-Type": "application/json"},
+        )
         assert status == 201, body
         return json.loads(body)
 
@@ -79,10 +103,10 @@ class Cluster:
         return self.create(f"{accounts}/{name}/token", spec={"audiences": [AUDIENCE]})["status"]["token"]
 
     def publish_keys(self):
-        command = "kubectl create clusterrolebinding issuer-discovery --clusterrole system:service-account-issuer-discovery --group system:unauthenticated"
+        command = """create clusterrolebinding issuer-discovery
+            --clusterrole system:service-account-issuer-discovery --group system:unauthenticated"""
         login = ["--server", self.issuer, "--certificate-authority", self.ca, "--token", self.admin]
-        env = {"HOME": str(self.dir), "PATH": str(INSTALLED / "kubernetes-client/bin")}
-        subprocess.run([*command.split(), *login], check=True, env=env, stdout=subprocess.DEVNULL, timeout=DEADLINE_SECONDS)
+        run_tool(CLIENTS / "kubernetes-client/bin/kubectl", *command.split(), *login, home=self.dir)
         wait("the role binding", lambda: self.request("GET", "/openid/v1/jwks")[0] == 200)
 
 
@@ -106,7 +130,9 @@ def trust(account, issuer, name):
     provider = iam.create_open_id_connect_provider(Url=issuer, ClientIDList=[AUDIENCE])["OpenIDConnectProviderArn"]
     statement = {"Effect": "Allow", "Action": "sts:AssumeRoleWithWebIdentity", "Principal": {"Federated": provider}}
     statement["Condition"] = {"StringEquals": {f"{issuer.partition('://')[2]}:sub": SUBJECT}}
-    role = iam.create_role(RoleName=name, AssumeRolePolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))["Role"]["Arn"]
+    role = iam.create_role(
+        RoleName=name, AssumeRolePolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    )["Role"]["Arn"]
 
     def exchange(token):
         try:
@@ -119,9 +145,13 @@ def trust(account, issuer, name):
 
 def unsigned_token(issuer):
     claims = {"iss": issuer, "sub": SUBJECT, "aud": AUDIENCE, "iat": int(time.time()), "exp": int(time.time()) + 3600}
-    return ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in ({"alg": "RS256"}, claims, ""))
+    return ".".join(
+        base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=")
+        for part in ({"alg": "RS256"}, claims, "")
+    )
 
 
+@pytest.mark.unstarted
 def test_a_kubernetes_service_account_assumes_a_role(fleet):
     with ExitStack() as stack:
         cluster = Cluster(stack, Path(fleet.dir, "kubernetes"))
@@ -129,10 +159,9 @@ def test_a_kubernetes_service_account_assumes_a_role(fleet):
         threading.Thread(target=shared.serve_forever).start()
         stack.callback(shared.shutdown)
         shared_url, forbidden = f"http://127.0.0.1:{shared.server_port}", f"https://127.0.0.2:{cluster.port}"
-        fleet.run("setting", "set", "cell.identity-provider-hosts", f"{cluster.issuer},{shared_url}", "--bake-seconds", 0)
-        wait("the setting on all nodes", lambda: sum(shared_url in file.read_text() for file in Path(fleet.data, "cells").rglob("settings.json")) == 6)
-        fleet.run("dev", "down")
-        fleet.run("dev", "up", "--uncertified", "--port", fleet.port, "--blueprints", Path(fleet.dir, "blueprints"), env={"SSL_CERT_FILE": str(cluster.ca)})
+        fleet.env = {"SSL_CERT_FILE": str(cluster.ca)}
+        fleet.up({})
+        allow_identity_providers(fleet, cluster.issuer, shared_url)
 
         cluster.create("/api/v1/namespaces", metadata={"name": "shop"})
         token = cluster.token("web")
@@ -140,7 +169,10 @@ def test_a_kubernetes_service_account_assumes_a_role(fleet):
         unpublished = trust(fleet.account("early"), cluster.issuer, "shop")(token)
 
         cluster.publish_keys()
-        assert json.loads(cluster.request("GET", "/.well-known/openid-configuration")[1])["jwks_uri"] == f"{forbidden}/openid/v1/jwks"
+        assert (
+            json.loads(cluster.request("GET", "/.well-known/openid-configuration")[1])["jwks_uri"]
+            == f"{forbidden}/openid/v1/jwks"
+        )
         account = fleet.account("shop")
         exchange = trust(account, cluster.issuer, "shop")
         session = exchange(token)

@@ -3,24 +3,16 @@
 import base64
 import json
 
+import pytest
 from botocore.exceptions import ClientError
-from support.fleet import Account, code, compliance, moment, read, wait
+from support.errors import DENIED, OK
+from support.fleet import code, compliance, moment, read, wait
+from support.identities import create_user
+from support.policies import SECRET, allow, deny, policy
+
+pytestmark = pytest.mark.any_endpoint
 
 ON = {"Status": "Enabled"}
-SECRET = {"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}
-OK, DENIED = "ok", "AccessDenied"
-
-
-def policy(*statements):
-    return json.dumps({"Version": "2012-10-17", "Statement": statements})
-
-
-def allow(action, resource="*", **more):
-    return {"Effect": "Allow", "Action": action, "Resource": resource, **more}
-
-
-def deny(action, resource="*", **more):
-    return allow(action, resource, **more) | {"Effect": "Deny"}
 
 
 def outcome(call, **arguments):
@@ -32,11 +24,7 @@ def outcome(call, **arguments):
 
 
 def user(tenant, name, *statements):
-    iam = tenant.client("iam")
-    iam.create_user(UserName=name)
-    iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=policy(allow("s3:ListAllMyBuckets"), *statements))
-    key = iam.create_access_key(UserName=name)["AccessKey"]
-    s3 = Account(tenant.fleet, tenant.key | {"access_key_id": key["AccessKeyId"], "secret_access_key": key["SecretAccessKey"]}).s3
+    s3 = create_user(tenant, name, policy(allow("s3:ListAllMyBuckets"), *statements)).s3
     wait("the user's key", s3.list_buckets)
     return s3
 
@@ -51,7 +39,7 @@ def tag(s3, bucket, key, value, **more):
 
 def reads(s3, bucket, key):
     """The distinct outcomes of all calls that read an object."""
-    source, target = {"Bucket": bucket, "Key": key}, {"Bucket": "copies", "Key": "k"}
+    source, target = {"Bucket": bucket, "Key": key}, {"Bucket": "past-copies", "Key": "k"}
     upload = s3.create_multipart_upload(**target)["UploadId"]
     return {
         *(outcome(call, **source) for call in (s3.get_object, s3.head_object, s3.get_object_tagging)),
@@ -66,7 +54,9 @@ def past_by_tags(tenant, bucket, versions):
     tenant.bucket(bucket, versions=versions)
     closed, unclosed = ["kept", "deleted", "overwritten"], ["reopened", "open-deleted", "open-overwritten"]
     for key in closed + unclosed:
-        s3.put_object(Bucket=bucket, Key=key, Body=b"old", Tagging="class=secret" if key == "reopened" else "class=open")
+        s3.put_object(
+            Bucket=bucket, Key=key, Body=b"old", Tagging="class=secret" if key == "reopened" else "class=open"
+        )
     past = alias(bucket)
     for value in ("draft", "secret"):
         for key in closed:
@@ -80,35 +70,52 @@ def past_by_tags(tenant, bucket, versions):
     if_open = allow("s3:Get*", Condition={"StringEquals": {"s3:ExistingObjectTag/class": "open"}})
     by_allow = user(tenant, f"{bucket}-allow", allow(["s3:List*", "s3:Put*"]), if_open)
     for key in closed + unclosed:
-        yield f"{bucket}/{key}", reads(by_deny, past, key) | reads(by_allow, past, key), {DENIED if key in closed else OK}
+        yield (
+            f"{bucket}/{key}",
+            reads(by_deny, past, key) | reads(by_allow, past, key),
+            {DENIED if key in closed else OK},
+        )
     yield "an alias has no ACLs", outcome(by_deny.get_object_acl, Bucket=past, Key="kept"), "NoSuchBucket"
 
 
 def past_of_versions(tenant):
     s3 = tenant.s3
-    tenant.bucket("history", versions=True)
-    ids = {key: s3.put_object(Bucket="history", Key=key, Body=b"old")["VersionId"] for key in ("noncurrent", "purged", "by-id", "open")}
-    past = alias("history")
+    tenant.bucket("past-history", versions=True)
+    ids = {
+        key: s3.put_object(Bucket="past-history", Key=key, Body=b"old")["VersionId"]
+        for key in ("noncurrent", "purged", "by-id", "open")
+    }
+    past = alias("past-history")
     for key in ("noncurrent", "purged"):
-        s3.put_object(Bucket="history", Key=key, Body=b"new")
-        tag(s3, "history", key, "secret", VersionId=ids[key])
-    s3.delete_object(Bucket="history", Key="purged", VersionId=ids["purged"])
+        s3.put_object(Bucket="past-history", Key=key, Body=b"new")
+        tag(s3, "past-history", key, "secret", VersionId=ids[key])
+    s3.delete_object(Bucket="past-history", Key="purged", VersionId=ids["purged"])
     by_id = deny("s3:GetObjectVersion", Condition={"StringEquals": {"s3:VersionId": ids["by-id"]}})
     reader = user(tenant, "reader", allow("s3:*"), deny("s3:Get*", Condition=SECRET), by_id)
     for key in ids:
         yield key, reads(reader, past, key), {OK if key == "open" else DENIED}
-    other = user(tenant, "other", allow("s3:*"), deny("s3:Get*", "arn:aws:s3:::copies/*", Condition=SECRET), deny("s3:GetObjectVersionTagging"))
+    other = user(
+        tenant,
+        "other",
+        allow("s3:*"),
+        deny("s3:Get*", "arn:aws:s3:::past-copies/*", Condition=SECRET),
+        deny("s3:GetObjectVersionTagging"),
+    )
     yield "unknown tags that do not matter", read(other, past, "purged"), b"old"
     yield "tags of versions", outcome(other.get_object_tagging, Bucket=past, Key="open"), DENIED
     if_not_secret = allow("s3:Get*", Condition={"StringNotEquals": SECRET["StringEquals"]})
-    yield "unknown tags in an Allow", read(user(tenant, "negated", allow("s3:List*"), if_not_secret), past, "purged"), DENIED
+    yield (
+        "unknown tags in an Allow",
+        read(user(tenant, "negated", allow("s3:List*"), if_not_secret), past, "purged"),
+        DENIED,
+    )
 
 
 def past_by_prefix(tenant):
-    tenant.bucket("homes")
+    tenant.bucket("past-homes")
     for key in ("home/a/docs/k", "home/b/docs/k"):
-        tenant.s3.put_object(Bucket="homes", Key=key, Body=b"old")
-    past = alias("homes")
+        tenant.s3.put_object(Bucket="past-homes", Key=key, Body=b"old")
+    past = alias("past-homes")
     for name, condition in {
         "pattern": {"StringLike": {"s3:prefix": "home/a/*"}},
         "folder": {"StringEquals": {"s3:prefix": "home/a/"}},
@@ -119,24 +126,42 @@ def past_by_prefix(tenant):
 
 
 def role(tenant, name, *statements):
-    iam, trust = tenant.client("iam"), {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sts:AssumeRole"}
+    iam, trust = (
+        tenant.client("iam"),
+        {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sts:AssumeRole"},
+    )
     arn = iam.create_role(RoleName=name, AssumeRolePolicyDocument=policy(trust))["Role"]["Arn"]
     iam.put_role_policy(RoleName=name, PolicyName="own", PolicyDocument=policy(*statements))
     return arn
 
 
 def rules(arn, to, key):
-    destination = {"Bucket": f"arn:aws:s3:::{to}", "EncryptionConfiguration": {"ReplicaKmsKeyID": key}, "AccessControlTranslation": {"Owner": "Destination"}}
-    rule = {"Priority": 1, "Filter": {}, "DeleteMarkerReplication": ON, "SourceSelectionCriteria": {"SseKmsEncryptedObjects": ON}}
+    destination = {
+        "Bucket": f"arn:aws:s3:::{to}",
+        "EncryptionConfiguration": {"ReplicaKmsKeyID": key},
+        "AccessControlTranslation": {"Owner": "Destination"},
+    }
+    rule = {
+        "Priority": 1,
+        "Filter": {},
+        "DeleteMarkerReplication": ON,
+        "SourceSelectionCriteria": {"SseKmsEncryptedObjects": ON},
+    }
     return {"Role": arn, "Rules": [rule | ON | {"Destination": destination}]}
 
 
 def settled(s3, bucket, key):
-    return wait(f"the replication of {key}", lambda: {s3.head_object(Bucket=bucket, Key=key)["ReplicationStatus"]} - {"PENDING"}).pop()
+    return wait(
+        f"the replication of {key}", lambda: {s3.head_object(Bucket=bucket, Key=key)["ReplicationStatus"]} - {"PENDING"}
+    ).pop()
 
 
 def encrypted(key, context):
-    return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": key, "SSEKMSEncryptionContext": base64.b64encode(json.dumps(context).encode()).decode()}
+    return {
+        "ServerSideEncryption": "aws:kms",
+        "SSEKMSKeyId": key,
+        "SSEKMSEncryptionContext": base64.b64encode(json.dumps(context).encode()).decode(),
+    }
 
 
 def replication_roles(tenant, key):
@@ -145,22 +170,51 @@ def replication_roles(tenant, key):
     sufficient = {
         "encrypt": [allow(["s3:*", "kms:Decrypt", "kms:Encrypt"])],
         "tags-included": [allow(["s3:GetObjectVersionForReplication", "s3:ReplicateObject", "kms:*"])],
-        "older": [allow(["s3:GetObjectVersion", "s3:ReplicateObject", "s3:ReplicateTags", "kms:Decrypt", "kms:GenerateDataKey"])],
+        "older": [
+            allow(
+                ["s3:GetObjectVersion", "s3:ReplicateObject", "s3:ReplicateTags", "kms:Decrypt", "kms:GenerateDataKey"]
+            )
+        ],
         "older-denied": [everything, deny(["s3:GetObjectVersion", "kms:GenerateDataKey"])],
     }
-    needed = ["s3:GetObjectVersionForReplication", "s3:GetObjectVersionTagging", "s3:GetObjectRetention", "s3:GetObjectLegalHold"]
+    needed = [
+        "s3:GetObjectVersionForReplication",
+        "s3:GetObjectVersionTagging",
+        "s3:GetObjectRetention",
+        "s3:GetObjectLegalHold",
+    ]
     needed += ["s3:ReplicateTags", "s3:ObjectOwnerOverrideToBucketOwner", "kms:Encrypt"]
     roles = sufficient | {action.lower().replace(":", "-"): [everything, deny(action)] for action in needed}
     roles["decrypt-only"] = [allow(["s3:*", "kms:Decrypt"])]
     for name, statements in roles.items():
         tenant.bucket(name, lock=True)
-        s3.put_bucket_replication(Bucket=name, ReplicationConfiguration=rules(role(tenant, name, *statements), "replicas", key))
-        s3.put_object(Bucket=name, Key=name, Body=b"body", Tagging="a=b", ObjectLockLegalHoldStatus="ON", **compliance(), **encrypted(key, {}))
+        s3.put_bucket_replication(
+            Bucket=name, ReplicationConfiguration=rules(role(tenant, name, *statements), "replicas", key)
+        )
+        s3.put_object(
+            Bucket=name,
+            Key=name,
+            Body=b"body",
+            Tagging="a=b",
+            ObjectLockLegalHoldStatus="ON",
+            **compliance(),
+            **encrypted(key, {}),
+        )
     for name in roles:
-        yield name, (settled(s3, name, name), read(s3, "replicas", name)), ("COMPLETED", b"body") if name in sufficient else ("FAILED", "NoSuchKey")
-    s3.put_bucket_policy(Bucket="replicas", Policy=policy(deny("s3:ReplicateTags", "arn:aws:s3:::replicas/older", Principal="*")))
+        yield (
+            name,
+            (settled(s3, name, name), read(s3, "replicas", name)),
+            ("COMPLETED", b"body") if name in sufficient else ("FAILED", "NoSuchKey"),
+        )
+    s3.put_bucket_policy(
+        Bucket="replicas", Policy=policy(deny("s3:ReplicateTags", "arn:aws:s3:::replicas/older", Principal="*"))
+    )
     s3.delete_object_tagging(Bucket="older", Key="older")
-    yield "removing tags", (settled(s3, "older", "older"), len(s3.get_object_tagging(Bucket="replicas", Key="older")["TagSet"])), ("FAILED", 1)
+    yield (
+        "removing tags",
+        (settled(s3, "older", "older"), len(s3.get_object_tagging(Bucket="replicas", Key="older")["TagSet"])),
+        ("FAILED", 1),
+    )
 
 
 def replication_locks(tenant, key):
@@ -170,8 +224,16 @@ def replication_locks(tenant, key):
         tenant.bucket(bucket, versions=True, lock=bucket == "locked")
     s3.put_bucket_replication(Bucket="locked-later", ReplicationConfiguration=configuration)
     for expected in ("InvalidRequest", OK):
-        yield "a rule after the lock", outcome(s3.put_bucket_replication, Bucket="locked", ReplicationConfiguration=configuration), expected
-        yield "a lock after the rule", outcome(s3.put_object_lock_configuration, Bucket="locked-later", **lock), expected
+        yield (
+            "a rule after the lock",
+            outcome(s3.put_bucket_replication, Bucket="locked", ReplicationConfiguration=configuration),
+            expected,
+        )
+        yield (
+            "a lock after the rule",
+            outcome(s3.put_object_lock_configuration, Bucket="locked-later", **lock),
+            expected,
+        )
         s3.put_object_lock_configuration(Bucket="target", **lock)
 
 
@@ -183,10 +245,14 @@ def foreign_locks(tenant, key):
     tenant.bucket("exported", lock=True)
 
     def configure():
-        return outcome(tenant.s3.put_bucket_replication, Bucket="exported", ReplicationConfiguration=rules(arn, "foreign", key))
+        return outcome(
+            tenant.s3.put_bucket_replication, Bucket="exported", ReplicationConfiguration=rules(arn, "foreign", key)
+        )
 
     yield "a stranger learns nothing about a bucket", configure(), OK
-    other.s3.put_bucket_policy(Bucket="foreign", Policy=policy(allow("s3:ReplicateObject", "arn:aws:s3:::foreign/*", Principal={"AWS": arn})))
+    other.s3.put_bucket_policy(
+        Bucket="foreign", Policy=policy(allow("s3:ReplicateObject", "arn:aws:s3:::foreign/*", Principal={"AWS": arn}))
+    )
     yield "an unlocked bucket in another cell", configure(), "InvalidRequest"
     other.s3.put_object_lock_configuration(Bucket="foreign", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
     yield "a locked bucket in another cell", configure(), OK
@@ -198,7 +264,10 @@ def contexts(tenant, key):
     s3, arn = tenant.s3, "arn:aws:s3:::contexts"
     for bucket in ("contexts", "mirror"):
         tenant.bucket(bucket, versions=True)
-    s3.put_bucket_replication(Bucket="contexts", ReplicationConfiguration=rules(role(tenant, "contexts", allow(["s3:*", "kms:*"])), "mirror", key))
+    s3.put_bucket_replication(
+        Bucket="contexts",
+        ReplicationConfiguration=rules(role(tenant, "contexts", allow(["s3:*", "kms:*"])), "mirror", key),
+    )
     s3.put_object(Bucket="contexts", Key="k", Body=b"first")
     for context, bucket_key, expected in [
         ({"aws:s3:arn": f"{arn}/other"}, False, "InvalidArgument"),
@@ -208,25 +277,48 @@ def contexts(tenant, key):
         ({"aws:s3:arn": f"{arn}/k"}, False, OK),
     ]:
         at = {"Bucket": "contexts", "Key": "k", "BucketKeyEnabled": bucket_key, **encrypted(key, context)}
-        found = outcome(s3.create_multipart_upload, **at), outcome(s3.copy_object, **at, CopySource="contexts/k"), outcome(s3.put_object, **at, Body=b"body")
+        found = (
+            outcome(s3.create_multipart_upload, **at),
+            outcome(s3.copy_object, **at, CopySource="contexts/k"),
+            outcome(s3.put_object, **at, Body=b"body"),
+        )
         yield context, set(found), {expected}
-    yield "a replicated context", (settled(s3, "contexts", "k"), read(s3, "contexts", "k"), read(s3, "mirror", "k")), ("COMPLETED", b"body", b"body")
+    yield (
+        "a replicated context",
+        (settled(s3, "contexts", "k"), read(s3, "contexts", "k"), read(s3, "mirror", "k")),
+        ("COMPLETED", b"body", b"body"),
+    )
 
 
 def verify(*checks):
     """Each check yields a name, a result and the expected result. Reports all differences together."""
-    wrong = [f"{name}: {found}, expected {expected}" for check in checks for name, found, expected in check if found != expected]
+    wrong = [
+        f"{name}: {found}, expected {expected}"
+        for check in checks
+        for name, found, expected in check
+        if found != expected
+    ]
     assert not wrong, "\n".join(wrong)
 
 
-def test_the_past_is_read_under_todays_rules_and_tags(fleet):
-    tenant = fleet.account("tenant")
-    wait("the undo log", lambda: fleet.json("account", "undo-log", tenant.id)["days"])
-    tenant.bucket("copies")
-    verify(past_by_tags(tenant, "plain", False), past_by_tags(tenant, "versioned", True), past_of_versions(tenant), past_by_prefix(tenant))
+@pytest.mark.shared
+def test_the_past_is_read_under_todays_rules_and_tags(fleet, account):
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"])
+    account.bucket("past-copies")
+    verify(
+        past_by_tags(account, "past-plain", versions=False),
+        past_by_tags(account, "past-versioned", versions=True),
+        past_of_versions(account),
+        past_by_prefix(account),
+    )
 
 
 def test_replication_uses_the_permissions_and_contexts_of_s3(fleet):
     tenant = fleet.account("tenant")
     key = tenant.client("kms").create_key()["KeyMetadata"]["Arn"]
-    verify(replication_roles(tenant, key), replication_locks(tenant, key), contexts(tenant, key), foreign_locks(tenant, key))
+    verify(
+        replication_roles(tenant, key),
+        replication_locks(tenant, key),
+        contexts(tenant, key),
+        foreign_locks(tenant, key),
+    )

@@ -8,28 +8,17 @@ import urllib.request
 from functools import partial
 from xml.etree import ElementTree
 
+import pytest
 from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth, SigV4Auth
 from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
+from support.errors import DENIED, INVALID, OK, outcome
 from support.fleet import NEAR, moment, read, wait
-from access.test_condition_keys import (
-    DENIED,
-    INVALID,
-    OK,
-    allow,
-    assume,
-    client,
-    deny,
-    equal,
-    issuer,
-    metrics,
-    outcome,
-    policy,
-    role,
-    tags,
-    tenant,
-)
+from support.identities import allow_identity_providers
+from support.policies import allow, deny_if, equal, policy, tags
+from support.sessions import assume, client, credentials, issuer, keys_of, role, tenants
+
+pytestmark = pytest.mark.any_endpoint
 
 # As a pattern in a policy, this key would also match its neighbour.
 KEY, NEIGHBOUR = "a*?/${aws:username} +ü", "abc/sharer +ü"
@@ -51,14 +40,16 @@ def send(account, signer, method, path, body=None):
 
 
 def signer(kind, keys, service="s3"):
-    return kind(Credentials(keys["AccessKeyId"], keys["SecretAccessKey"], keys.get("SessionToken")), service, NEAR)
+    return kind(credentials(keys), service, NEAR)
 
 
 def sts(account, keys, action, element, **parameters):
     """Returns the fields of each `element` in the response."""
     form = urllib.parse.urlencode({"Action": action, "Version": "2011-06-15"} | parameters).encode()
     document = ElementTree.fromstring(send(account, keys and signer(SigV4Auth, keys, "sts"), "POST", "/", form))
-    return [{field.tag.split("}")[1]: field.text for field in found} for found in document.findall(f".//{{*}}{element}")]
+    return [
+        {field.tag.split("}")[1]: field.text for field in found} for found in document.findall(f".//{{*}}{element}")
+    ]
 
 
 def sign_in(account, keys, **parameters):
@@ -86,10 +77,6 @@ def hours_left(keys):
     return round((expiry(keys) - time.time()) / 3600)
 
 
-def root(account):
-    return {"AccessKeyId": account.key["access_key_id"], "SecretAccessKey": account.key["secret_access_key"]}
-
-
 def user(account, name, *statements):
     account.iam.create_user(UserName=name)
     account.iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=policy(*statements))
@@ -101,7 +88,7 @@ def audited(fleet, *filters):
 
 
 def sign_in_sessions_stand_in_for_their_key(near):
-    assert hours_left(sign_in(near, root(near))) == 8
+    assert hours_left(sign_in(near, keys_of(near))) == 8
     key = user(near, "analyst", allow(["iam:ListUsers", "sts:GetFederationToken", READ]))
     session = sign_in(near, key)
     iam, own = client(near, session, "iam"), client(near, session, "sts")
@@ -122,7 +109,10 @@ def sign_in_sessions_stand_in_for_their_key(near):
     near.iam.update_access_key(UserName="analyst", AccessKeyId=key["AccessKeyId"], Status="Inactive")
     wait("the disabled key", lambda: outcome(iam.list_users) == follow(near, link) == DENIED)
     near.iam.delete_access_key(UserName="analyst", AccessKeyId=key["AccessKeyId"])
-    wait("the deleted key", lambda: (outcome(iam.list_users), follow(near, link)) == ("InvalidClientTokenId", "InvalidToken"))
+    wait(
+        "the deleted key",
+        lambda: (outcome(iam.list_users), follow(near, link)) == ("InvalidClientTokenId", "InvalidToken"),
+    )
 
     made = near.fleet.json("user", "key", "create", near.id, "analyst", "--days", 1)
     expiring = {"AccessKeyId": made["access_key_id"], "SecretAccessKey": made["secret_access_key"]}
@@ -189,10 +179,14 @@ def links_follow_their_role(near):
     arn = role(near, allow(SHARE), allow(READ, Condition=equal({"aws:PrincipalTag/team": "red"})))
     name, red = arn.split("/")[-1], partial(assume, near.sts, arn, Tags=tags(team="red"))
     session = red()
-    for keys, expected in ((session, b"new"), (assume(near.sts, arn), DENIED), (red(Policy=policy(allow(SHARE))), DENIED)):
+    for keys, expected in (
+        (session, b"new"),
+        (assume(near.sts, arn), DENIED),
+        (red(Policy=policy(allow(SHARE))), DENIED),
+    ):
         for bucket in ("near", "far"):
             assert follow(near, share(near, keys, Bucket=bucket), bucket) == expected, bucket
-    revoke = policy(deny("*", {"DateLessThan": {"aws:TokenIssueTime": moment()}}))
+    revoke = policy(deny_if("*", {"DateLessThan": {"aws:TokenIssueTime": moment()}}))
     of_old_session, of_new_session = share(near, session), share(near, red())
     near.iam.put_role_policy(RoleName=name, PolicyName="revoke", PolicyDocument=revoke)
     wait("the revocation", lambda: follow(near, of_old_session) == DENIED)
@@ -225,11 +219,13 @@ def listed_roles_can_be_assumed(near, far, url, sign):
     ):
         token = sign(claims)
         assert listed(token) == expected, claims
-        assert {arn for arn in roles if outcome(exchange, RoleArn=arn, WebIdentityToken=token) == OK} == expected, claims
+        assert {arn for arn in roles if outcome(exchange, RoleArn=arn, WebIdentityToken=token) == OK} == expected, (
+            claims
+        )
     altered = f"{sign(both).rpartition('.')[0]}.{sign({}).rpartition('.')[2]}"
     for wrong in ({"token": altered}, {"token": "not a token"}, {"token": sign(both), "account": far}):
         assert outcome(listed, **wrong) == "InvalidIdentityToken", wrong
-    assert outcome(listed, token=sign(both), keys=root(near)) == DENIED
+    assert outcome(listed, token=sign(both), keys=keys_of(near)) == DENIED
     return lambda claims: exchange(RoleArn=analysts, WebIdentityToken=sign(both | claims))["Credentials"]
 
 
@@ -251,9 +247,8 @@ def audit_names_the_person(near, url, log_in):
 
 
 def test_sign_in_sessions_share_links_and_role_discovery(fleet):
-    near, far, old = tenant(fleet, "near"), tenant(fleet, "far"), {}
-    if near.cell() == far.cell():
-        fleet.run("account", "move", far.id, "--to", far.other_cell())
+    near, far = tenants(fleet)
+    old = {}
     wait("the undo log", lambda: fleet.json("account", "undo-log", near.id)["days"])
     for owner, bucket in ((near, "near"), (far, "far")):
         grant = allow("s3:*", [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"], Principal={"AWS": near.id})
@@ -261,16 +256,15 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
         old[bucket] = owner.s3.put_object(Bucket=bucket, Key=KEY, Body=b"old")["VersionId"]
         for key in (KEY, NEIGHBOUR):
             owner.s3.put_object(Bucket=bucket, Key=key, Body=b"new")
-    brief = {bucket: share(near, root(near), Bucket=bucket, DurationSeconds=60) for bucket in ("far", "near")}
+    brief = {bucket: share(near, keys_of(near), Bucket=bucket, DurationSeconds=60) for bucket in ("far", "near")}
     sign_in_sessions_stand_in_for_their_key(near)
-    for keys in (root(near), user(near, "sharer", allow()), assume(near.sts, role(near))):
+    for keys in (keys_of(near), user(near, "sharer", allow()), assume(near.sts, role(near))):
         for bucket, version in old.items():
             links_read_only_their_object(near, keys, bucket, version)
     sharing_needs_permission(near)
     links_follow_their_role(near)
     with issuer() as (url, sign):
-        fleet.run("setting", "set", "cell.identity-provider-hosts", url, "--bake-seconds", 0)
-        wait("the setting", lambda: all(url in metrics(fleet, f"{near.cell()}-{n}") for n in (1, 2, 3)))
+        allow_identity_providers(fleet, url)
         audit_names_the_person(near, url, listed_roles_can_be_assumed(near, far, url, sign))
 
     # The router now caches a voucher for longer than the link lasts.
@@ -278,7 +272,7 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
     wait("the later link to expire", lambda: follow(near, brief["near"]) == "ExpiredToken")
     assert follow(near, brief["far"], "far") == "ExpiredToken"
 
-    session = sign_in(near, root(near))
+    session = sign_in(near, keys_of(near))
     link = share(near, session)
     fleet.run("account", "move", near.id, "--to", far.cell())
     client(near, session, "iam").list_users()

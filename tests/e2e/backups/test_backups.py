@@ -9,14 +9,17 @@ import time
 from pathlib import Path
 
 from support.fleet import read, wait
+from support.tools import REPOSITORY
 
-READER = str(Path(__file__).resolve().parents[3] / "deploy" / "package" / "read-backup")
+READER = str(REPOSITORY / "deploy" / "package" / "read-backup")
 
 
 def postdate(fleet, account, point):
     """Gives a stored backup a later date, as a disconnected worker would after a failover."""
     reader, place = runpy.run_path(READER), f"index {point['index']}"
-    chain = reader["Chain"](Path(fleet.backups, account.id, point["chain"]), bytes.fromhex(Path(fleet.backup_key).read_text()))
+    chain = reader["Chain"](
+        Path(fleet.backups, account.id, point["chain"]), bytes.fromhex(Path(fleet.backup_key).read_text())
+    )
     file, end, summary = chain.indexes[point["index"]]
     old, nonce, at = file.read_bytes(), os.urandom(12), summary["point"]["at"]
     plain = reader["unseal"](chain.key, place, old[4:end]).replace(b'"at":%d' % at, b'"at":%d' % (at + 86_400_000))
@@ -41,7 +44,9 @@ def test_a_restore_of_objects_replaces_damaged_ones_and_lists_those_it_skips(fle
     s3.copy_object(Bucket="data", Key="secret", CopySource="data/secret", ServerSideEncryption="AES256")
 
     def is_due_soon():
-        is_soon = kms.schedule_key_deletion(KeyId=key, PendingWindowInDays=7)["DeletionDate"].timestamp() < time.time() + 3600
+        is_soon = (
+            kms.schedule_key_deletion(KeyId=key, PendingWindowInDays=7)["DeletionDate"].timestamp() < time.time() + 3600
+        )
         if not is_soon:
             kms.cancel_key_deletion(KeyId=key)
         return is_soon
@@ -136,7 +141,10 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     wait("the record of the purge", lambda: any(Path(fleet.backups, purged.id).glob("history/purged.*")))
 
     rehearsal = fleet.another()
-    assert "read-only" in rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0).output
+    assert (
+        "read-only"
+        in rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0).output
+    )
     stored = rehearsal.run("backup", "list", "--stored").output
     assert f"moved ({moved.id})" in stored and f"purged ({purged.id}) (purged)" in stored, stored
     rehearsal.run("backup", "restore", "--all")
@@ -161,7 +169,11 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     assert "another fleet" in fleet.fails("backup", "start", moved.id)
 
     def read_back(*options):
-        return set(subprocess.check_output([sys.executable, READER, fleet.backups, fleet.backup_key, moved.id, *options], text=True).split()[1::2])
+        return set(
+            subprocess.check_output(
+                [sys.executable, READER, fleet.backups, fleet.backup_key, moved.id, *options], text=True
+            ).split()[1::2]
+        )
 
     first, late, *newer = points(fleet, moved)
     postdate(fleet, moved, late)

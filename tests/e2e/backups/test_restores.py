@@ -3,31 +3,39 @@
 import json
 from pathlib import Path
 
+import pytest
 from support.fleet import moment, read, wait
 
-OLD_VERSIONS = {"Rules": [{"ID": "old", "Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}]}
+OLD_VERSIONS = {
+    "Rules": [{"ID": "old", "Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}]
+}
 
 
+@pytest.mark.shared
 def test_a_replica_keeps_its_legal_hold_and_follows_a_restore(fleet):
-    source, vault = fleet.account("source"), fleet.account("vault")
-    source.bucket("src", versions=True)
-    vault.bucket("dst", lock=True)
+    source, vault = fleet.account("hold-source"), fleet.account("hold-vault")
+    source.bucket("hold-source", versions=True)
+    vault.bucket("hold-vault", lock=True)
     wait("the undo log", lambda: fleet.json("account", "undo-log", source.id)["days"])
     before_rule = moment()
-    role = source.replicate("src", "dst")
+    role = source.replicate("hold-source", "hold-vault")
     actions = ["s3:ReplicateObject", "s3:ReplicateTags", "s3:ReplicateDelete"]
-    allow = {"Effect": "Allow", "Principal": {"AWS": role}, "Action": actions, "Resource": "arn:aws:s3:::dst/*"}
-    vault.s3.put_bucket_policy(Bucket="dst", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
-    replica = {"Bucket": "dst", "Key": "k", "VersionId": source.s3.put_object(Bucket="src", Key="k", Body=b"evidence")["VersionId"]}
-    wait("the replica", lambda: read(vault.s3, "dst", "k") == b"evidence")
+    allow = {"Effect": "Allow", "Principal": {"AWS": role}, "Action": actions, "Resource": "arn:aws:s3:::hold-vault/*"}
+    vault.s3.put_bucket_policy(Bucket="hold-vault", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
+    replica = {
+        "Bucket": "hold-vault",
+        "Key": "k",
+        "VersionId": source.s3.put_object(Bucket="hold-source", Key="k", Body=b"evidence")["VersionId"],
+    }
+    wait("the replica", lambda: read(vault.s3, "hold-vault", "k") == b"evidence")
     vault.s3.put_object_legal_hold(**replica, LegalHold={"Status": "ON"})
-    source.s3.put_object_tagging(Bucket="src", Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    source.s3.put_object_tagging(Bucket="hold-source", Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
     wait("the tags", lambda: vault.s3.get_object_tagging(**replica)["TagSet"])
     assert vault.s3.head_object(**replica).get("ObjectLockLegalHoldStatus") == "ON"
 
-    fleet.run("account", "rewind", source.id, "--at", before_rule, "--bucket", "src", "--yes")
-    assert source.s3.get_bucket_replication(Bucket="src")["ReplicationConfiguration"]["Role"] == role
-    wait("the replicated deletion", lambda: read(vault.s3, "dst", "k") == "NoSuchKey")
+    fleet.run("account", "rewind", source.id, "--at", before_rule, "--bucket", "hold-source", "--yes")
+    assert source.s3.get_bucket_replication(Bucket="hold-source")["ReplicationConfiguration"]["Role"] == role
+    wait("the replicated deletion", lambda: read(vault.s3, "hold-vault", "k") == "NoSuchKey")
 
 
 def test_a_revived_rule_waits_for_confirmation_and_a_restore_can_be_cancelled(fleet):

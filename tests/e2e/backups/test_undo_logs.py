@@ -2,9 +2,10 @@
 
 import os
 import re
-from urllib.request import urlopen
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, blueprint, moment, read, wait
+from support.signals import metrics
 
 WAIT = ("--wait", DEADLINE_SECONDS)
 
@@ -15,9 +16,15 @@ def fill(account, bucket):
     bodies = account.fill(bucket, 2, 600_000) | account.fill(bucket, 2, 100, "inline")
     bodies |= {"kms": os.urandom(20_000), "parts": os.urandom((5 << 20) + 9)}
     s3.put_object(Bucket=bucket, Key="kms", Body=bodies["kms"], ServerSideEncryption="aws:kms")
-    upload = {"Bucket": bucket, "Key": "parts", "UploadId": s3.create_multipart_upload(Bucket=bucket, Key="parts")["UploadId"]}
+    upload = {
+        "Bucket": bucket,
+        "Key": "parts",
+        "UploadId": s3.create_multipart_upload(Bucket=bucket, Key="parts")["UploadId"],
+    }
     pieces = enumerate([bodies["parts"][: 5 << 20], bodies["parts"][5 << 20 :]], 1)
-    parts = [{"PartNumber": n, "ETag": s3.upload_part(**upload, PartNumber=n, Body=piece)["ETag"]} for n, piece in pieces]
+    parts = [
+        {"PartNumber": n, "ETag": s3.upload_part(**upload, PartNumber=n, Body=piece)["ETag"]} for n, piece in pieces
+    ]
     s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
     return bodies
 
@@ -119,22 +126,23 @@ def test_small_objects_and_their_past_move_into_a_cell_at_its_inline_limit(fleet
     fleet.run("account", "move", account.id, "--to", target, *WAIT)
     account.assert_holds("plain", new)
     account.assert_holds(alias("plain", then), old)
-    with urlopen(f"http://{fleet.addresses(f'{target}-1')['admin']}/metrics") as metrics:
-        inline = int(re.search(r"\nbulkhead_cell_inline_bytes\S* (\d+)", metrics.read().decode())[1])
+    inline = int(re.search(r"\nbulkhead_cell_inline_bytes\S* (\d+)", metrics(fleet, f"{target}-1"))[1])
     assert 110_000 <= inline < 130_000, inline
 
 
+@pytest.mark.shared
 def test_a_rewind_reports_a_bucket_whose_name_was_taken_in_another_cell_and_restores_the_rest(fleet):
-    account, other = fleet.account("team"), fleet.account("other")
+    account = fleet.account("first-owner")
+    other = fleet.account("second-owner")
     if account.cell() == other.cell():
         fleet.run("account", "move", account.id, "--to", account.other_cell(), *WAIT)
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)
     account.bucket("contested")
-    account.bucket("kept")
+    account.bucket("uncontested")
     account.fill("contested", 1)
-    good = account.fill("kept", 1)
+    good = account.fill("uncontested", 1)
     then = moment()
-    account.fill("kept", 1)
+    account.fill("uncontested", 1)
     account.s3.delete_object(Bucket="contested", Key="k0")
     account.s3.delete_bucket(Bucket="contested")
     wait("the release of the name", lambda: other.s3.create_bucket(Bucket="contested"))
@@ -143,5 +151,5 @@ def test_a_rewind_reports_a_bucket_whose_name_was_taken_in_another_cell_and_rest
     report = fleet.fails("account", "rewind", account.id, "--at", then, "--yes")
     assert "bucket contested: the name now belongs to another account" in report, report
     fleet.run("account", "move", account.id, "--to", other.cell(), *WAIT)
-    account.assert_holds("kept", good)
+    account.assert_holds("uncontested", good)
     other.assert_holds("contested", theirs)

@@ -7,7 +7,6 @@ import io
 import json
 import os
 import re
-import shutil
 import ssl
 import subprocess
 import time
@@ -15,6 +14,7 @@ import zipfile
 from pathlib import Path
 from urllib.parse import parse_qsl, quote
 
+import pytest
 from support.acme_servers import Site
 from support.console_client import (
     Console,
@@ -24,21 +24,26 @@ from support.console_client import (
     sessions_in,
     start_router,
 )
-from support.fleet import moment, wait
+from support.fleet import dev_options, moment, wait
 
 ACCOUNTS = "/api/operator/v1/accounts"
 SESSIONS = "/api/operator/v1/sessions"
 
 
-def test_console_listener(fleet):
+@pytest.fixture
+def site(fleet):
+    with Site(fleet) as site:
+        yield site
+
+
+def test_console_listener(fleet, site):
     sessions = sessions_in(fleet.run("dev", "console").stdout.strip())
     assert all(0 < session["expires"] / 1000 - time.time() < 12 * 3600 for session in sessions.values())
     console = Console(fleet.port + 9, sessions["tenant"])
     for check in (assets, s3_requests, zip_contents, zip_failures, operator_guards, links_and_outages):
         check(fleet, console)
-    with Site(fleet) as site:
-        for check in (invalid_settings, failover, providers, tls_and_proxies):
-            check(site)
+    for check in (invalid_settings, failover, providers):
+        check(site)
 
 
 def assets(fleet, console):
@@ -137,16 +142,12 @@ def operator_guards(fleet, console):
         assert console.get(f"/api/operator{path}", session).status == 404, path
 
 
-def dev_up(fleet, *options):
-    options += ("--port", fleet.port, "--blueprints", Path(fleet.dir, "blueprints"))
-    return fleet.json("dev", "up", "--uncertified", *options)["console"]
-
-
 def links_and_outages(fleet, console):
     assert "console" not in Path(fleet.data, "router.toml").read_text(), "older builds would reject the file"
     fleet.run("account", "suspend", "dev")
     wait("the suspension", lambda: console.s3("GET", "/").status == 403)
-    printed = dev_up(fleet)
+    options = ("--uncertified", "--port", fleet.port, "--blueprints", Path(fleet.dir, "blueprints"))
+    printed = fleet.json("dev", "up", *options)["console"]
     assert list(sessions_in(printed["link"])) == ["operator"] and "account dev" in printed["warnings"][0]
     fleet.run("account", "resume", "dev")
     wait("the account", lambda: console.s3("GET", "/").status == 200)
@@ -237,11 +238,11 @@ def providers(site):
     assert {name: console.get(f"/api/sso/{name}").status for name in broken} == dict.fromkeys(broken, 502)
 
 
-def tls_and_proxies(site):
-    """Replaces the stopped fleet with one that uses mutual TLS."""
-    fleet, s3_port, tls = site.fleet, next(site.ports), f"{site.fleet.data}/tls"
-    shutil.rmtree(fleet.data)
-    sessions = sessions_in(dev_up(fleet, "--mutual-tls", "--tls")["link"])
+@dev_options("--mutual-tls", "--tls")
+def test_the_console_serves_tls_and_believes_only_trusted_proxies(fleet, site):
+    s3_port = next(site.ports)
+    tls = f"{fleet.data}/tls"
+    sessions = sessions_in(fleet.json("dev", "console")["link"])
     settings = f"""
         tls = true
         operator_networks = ["192.0.2.0/24"]

@@ -6,16 +6,19 @@ import json
 import re
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from random import Random
 
-import archive_wire as wire
-from support import dedup
+import pytest
 from botocore.auth import HmacV1QueryAuth, S3SigV4Auth, S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from support.fleet import NEAR, Account, read, wait
-from access.test_rights import allow, deny, policy
+from support import archive_wire as wire
+from support import dedup
+from support.fleet import NEAR, read, wait
+from support.identities import create_user
+from support.policies import allow, deny, policy
+
+pytestmark = pytest.mark.any_endpoint
 
 DATA = Random(1).randbytes(3 << 20)
 DENIED = "AccessDenied"
@@ -34,11 +37,7 @@ def refused(pattern, call, *arguments, **more):
 
 
 def user(owner, name, *statements):
-    iam = owner.client("iam")
-    iam.create_user(UserName=name)
-    iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=policy(allow("s3:ListAllMyBuckets"), *statements))
-    key = iam.create_access_key(UserName=name)["AccessKey"]
-    account = Account(owner.fleet, owner.key | {"access_key_id": key["AccessKeyId"], "secret_access_key": key["SecretAccessKey"]})
+    account = create_user(owner, name, policy(allow("s3:ListAllMyBuckets"), *statements))
     wait("the user's key", account.s3.list_buckets)
     return account
 
@@ -56,9 +55,7 @@ def keys(account, bucket, prefix):
 def damaged_packs(fleet, owner):
     data = Random(2).randbytes(1 << 20)
     pieces = stored(owner, "data/damaged", data)
-    # The third copy is written in the background.
-    extents = lambda: [path for path in Path(fleet.data, "cells", owner.cell()).rglob("*.extent") if has_data(path)]
-    wait("three copies", lambda: len(extents()) == 3)
+    fleet.wait_for_copies(owner.cell(), 1_000_000)
     # The nodes store the two full chunks in either order.
     for at in (200_000, 200_000 + (512 << 10)):
         fleet.damage(owner.cell(), at)
@@ -68,16 +65,15 @@ def damaged_packs(fleet, owner):
     assert read(owner.s3, "data", "healed") == data
 
 
-def has_data(extent):
-    with extent.open("rb") as file:
-        file.seek(1_000_000)
-        return any(file.read(64))
-
-
 def deltas(owner, pieces):
     before = dedup.sizes(owner, "data")[1]
     start = b"\0" + wire.number(100_000)
-    steps = wire.compressed(start, 1, len(start) + 100_000) + wire.zeros(300_000) + wire.reference("data/secret/a", pieces[2:]) + wire.literal(b"end")
+    steps = (
+        wire.compressed(start, 1, len(start) + 100_000)
+        + wire.zeros(300_000)
+        + wire.reference("data/secret/a", pieces[2:])
+        + wire.literal(b"end")
+    )
     decoded = b"x" * 100_000 + bytes(300_000) + DATA[pieces[2].offset :] + b"end"
     assert wire.delta(owner, "data/b", steps, decoded) == md5(decoded)
     assert read(owner.s3, "data", "b") == decoded
@@ -87,9 +83,14 @@ def deltas(owner, pieces):
 
     upload = owner.s3.create_multipart_upload(Bucket="data", Key="parts")["UploadId"]
     etag = wire.delta(owner, "data/parts", steps, decoded, f"&partNumber=1&uploadId={upload}")
-    owner.s3.complete_multipart_upload(Bucket="data", Key="parts", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    owner.s3.complete_multipart_upload(
+        Bucket="data", Key="parts", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}
+    )
     assert wire.copy(owner, "data", "", "copied/", {"parts": md5(bytes.fromhex(etag)) + "-1"}) is None
-    assert wire.get(owner, "data", ["copied/parts", "b"]) == [(md5(bytes.fromhex(etag)) + "-1", decoded), "BatchTooLarge"]
+    assert wire.get(owner, "data", ["copied/parts", "b"]) == [
+        (md5(bytes.fromhex(etag)) + "-1", decoded),
+        "BatchTooLarge",
+    ]
 
 
 def pages(owner):
@@ -104,7 +105,11 @@ def pages(owner):
 def bad_deltas(owner, pieces):
     wrong = [*pieces[:-1], pieces[-1]._replace(fingerprint=bytes(16))]
     for expected, steps, decoded in [
-        (f"InvalidPiece: .*byte {pieces[-1].offset} of data/secret/a.*fingerprint", wire.reference("data/secret/a", wrong), DATA),
+        (
+            f"InvalidPiece: .*byte {pieces[-1].offset} of data/secret/a.*fingerprint",
+            wire.reference("data/secret/a", wrong),
+            DATA,
+        ),
         ("InvalidPiece: .*does not exist", wire.reference("data/none", pieces), DATA),
         # The client is still sending when the error occurs.
         ("InvalidPiece", wire.reference("data/none", pieces) + wire.literal(DATA[: 1 << 20]) * 16, DATA * 7),
@@ -119,7 +124,15 @@ def bad_deltas(owner, pieces):
     ]:
         refused(expected, wire.delta, owner, "data/bad", steps, decoded)
     refused("InvalidRequest: .*Content-MD5", wire.send, owner, "PUT", "/data/bad?bulkhead-delta=1", wire.literal(b"a"))
-    refused("EntityTooLarge", wire.send, owner, "PUT", f"/data/bad?bulkhead-delta={2**64 - 1}", wire.zeros(2**64 - 1), wire.md5_header(b""))
+    refused(
+        "EntityTooLarge",
+        wire.send,
+        owner,
+        "PUT",
+        f"/data/bad?bulkhead-delta={2**64 - 1}",
+        wire.zeros(2**64 - 1),
+        wire.md5_header(b""),
+    )
 
     credentials = Credentials(owner.key["access_key_id"], owner.key["secret_access_key"])
     for expected, signer, headers in [
@@ -161,7 +174,9 @@ def other_tenants(fleet, owner, pieces):
         key, passes = wire.get_filter(other, "theirs")
         assert key != wire.get_filter(owner, "data")[0] and not any(map(passes, pieces))
         assert wire.find(other, "theirs", pieces) == {}
-        refused(f"{DENIED}: .*own account", wire.delta, other, "theirs/bad", wire.reference("data/secret/a", pieces), DATA)
+        refused(
+            f"{DENIED}: .*own account", wire.delta, other, "theirs/bad", wire.reference("data/secret/a", pieces), DATA
+        )
         refused(DENIED, wire.delta, other, "data/bad", wire.literal(b"a"), b"a")
         refused(DENIED, wire.list_pieces, other, "data/secret/a")
         refused(DENIED, wire.get_filter, other, "data")
@@ -205,7 +220,14 @@ def batches(owner):
     refused("NotImplemented: .*x-amz-acl", wire.put, owner, "files", {"k": b""}, {"x-amz-acl": "private"})
     refused("InvalidRequest: .*too long", wire.get, owner, "files", list(map(str, range(251))))
     refused("InvalidRequest: .*distinct", wire.copy, owner, "files", "2/", "2/", etags)
-    refused("InvalidRequest: .*decompressed", wire.send, owner, "POST", "/files?bulkhead-put", wire.compressed(b"\1", 10_000, 5 << 20))
+    refused(
+        "InvalidRequest: .*decompressed",
+        wire.send,
+        owner,
+        "POST",
+        "/files?bulkhead-put",
+        wire.compressed(b"\1", 10_000, 5 << 20),
+    )
 
     kms = {"x-amz-server-side-encryption": "aws:kms"}
     assert wire.copy(owner, "files", "1/", "kms/", {"001": md5(b"a")}, kms) == ["NotShareable"]
@@ -219,21 +241,30 @@ def batches(owner):
 def locks_and_events(owner):
     owner.bucket("locked", lock=True)
     rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
-    owner.s3.put_object_lock_configuration(Bucket="locked", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    owner.s3.put_object_lock_configuration(
+        Bucket="locked", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule}
+    )
     sqs = owner.client("sqs")
     queue = sqs.create_queue(QueueName="events")["QueueUrl"]
     arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
     rules = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
-    owner.s3.put_bucket_notification_configuration(Bucket="locked", NotificationConfiguration=rules, SkipDestinationValidation=True)
+    owner.s3.put_bucket_notification_configuration(
+        Bucket="locked", NotificationConfiguration=rules, SkipDestinationValidation=True
+    )
     wire.put(owner, "locked", {"a": b"a", "b": b"b"})
     assert wire.copy(owner, "locked", "", "2/", {"a": md5(b"a"), "b": md5(b"b")}) is None
     heads = [owner.s3.head_object(Bucket="locked", Key=key) for key in ("a", "2/a", "2/b")]
-    assert {head["ObjectLockMode"] for head in heads} == {"GOVERNANCE"} and len({head["VersionId"] for head in heads}) == 3
+    assert {head["ObjectLockMode"] for head in heads} == {"GOVERNANCE"} and len(
+        {head["VersionId"] for head in heads}
+    ) == 3
     events = {}
 
     def received():
         for message in sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10).get("Messages", []):
-            events.update((record["s3"]["object"]["key"], record["eventName"]) for record in json.loads(message["Body"]).get("Records", []))
+            events.update(
+                (record["s3"]["object"]["key"], record["eventName"])
+                for record in json.loads(message["Body"]).get("Records", [])
+            )
         return len(events) == 4
 
     wait("the events", received)
@@ -242,7 +273,12 @@ def locks_and_events(owner):
 
 def permissions_and_logs(fleet, owner):
     source = {"StringLike": {"s3:x-amz-copy-source": "files/own/fixed"}}
-    limited = user(owner, "limited", allow(["s3:GetObject", "s3:PutObject"], "arn:aws:s3:::files/own/*"), deny("s3:PutObject", Condition=source))
+    limited = user(
+        owner,
+        "limited",
+        allow(["s3:GetObject", "s3:PutObject"], "arn:aws:s3:::files/own/*"),
+        deny("s3:PutObject", Condition=source),
+    )
     a = md5(b"a")
 
     def logged():
@@ -252,14 +288,22 @@ def permissions_and_logs(fleet, owner):
         assert wire.copy(limited, "files", "own/", "own/2/", {"a": a}) is None
         text = b"".join(read(owner.s3, "logs", key) for key in keys(owner, "logs", "")).decode()
         lines = set(re.findall(r'BATCH\.(\w+)\.OBJECT (\S+) "-" (\d+)', text))
-        return lines >= {("PUT", "own/a", "200"), ("PUT", "other", "403"), ("GET", "own/a", "200"), ("GET", "1/001", "403"), ("COPY", "own/2/a", "200")}
+        return lines >= {
+            ("PUT", "own/a", "200"),
+            ("PUT", "other", "403"),
+            ("GET", "own/a", "200"),
+            ("GET", "1/001", "403"),
+            ("COPY", "own/2/a", "200"),
+        }
 
     wait("the access log", logged)
     assert wire.copy(limited, "files", "1/", "own/", {"001": a}) == [DENIED]
     assert wire.copy(limited, "files", "own/", "other/", {"a": a}) == [DENIED]
     assert wire.copy(limited, "files", "own/", "own/3/", {"a": a, "fixed": a}) == [a, DENIED]
     for key, actions in [("own/a", {"PutObjects"}), ("own/2/a", {"CopyObjects"}), ("other", set()), ("own/3/a", set())]:
-        assert set(re.findall(r"\w+Objects", fleet.run("audit", "--bucket", "files", "--object", key).stdout)) == actions, key
+        assert (
+            set(re.findall(r"\w+Objects", fleet.run("audit", "--bucket", "files", "--object", key).stdout)) == actions
+        ), key
 
 
 def after_a_move(fleet, owner):
@@ -290,7 +334,9 @@ def test_each_item_of_a_batch_is_treated_like_a_single_call(fleet):
     owner = fleet.account("a")
     owner.bucket("files")
     owner.bucket("logs")
-    owner.s3.put_bucket_logging(Bucket="files", BucketLoggingStatus={"LoggingEnabled": {"TargetBucket": "logs", "TargetPrefix": ""}})
+    owner.s3.put_bucket_logging(
+        Bucket="files", BucketLoggingStatus={"LoggingEnabled": {"TargetBucket": "logs", "TargetPrefix": ""}}
+    )
     batches(owner)
     locks_and_events(owner)
     permissions_and_logs(fleet, owner)

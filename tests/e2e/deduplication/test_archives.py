@@ -12,27 +12,45 @@ from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, read, wait
+
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
 
 MIB = 1 << 20
 # Root could read every file.
-UNPRIVILEGED = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"] if os.geteuid() == 0 else []
+UNPRIVILEGED = (
+    ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"] if os.geteuid() == 0 else []
+)
 
 
 class Tenant:
-    def __init__(self, fleet):
-        self.fleet, self.account, self.home = fleet, fleet.account("team-a"), Path(fleet.dir, "home")
+    def __init__(self, account, bucket):
+        self.account = account
+        self.bucket = bucket
+        self.fleet = account.fleet
+        self.s3 = account.s3
+        self.endpoint = self.fleet.s3_url
+        self.env = {name: value for name, value in account.environment().items() if "REGION" not in name}
+        self.home = Path(self.fleet.dir, "home")
+
         self.home.mkdir()
-        self.s3, key = self.account.s3, self.account.key
-        self.endpoint = f"http://{fleet.s3_address}"
-        self.env = {"AWS_ENDPOINT_URL": self.endpoint, "AWS_ACCESS_KEY_ID": key["access_key_id"], "AWS_SECRET_ACCESS_KEY": key["secret_access_key"]}
-        self.account.bucket("box")
-        self.json("dedup enable s3://box")
+        account.bucket(bucket)
+        self.json(f"dedup enable s3://{bucket}")
 
     def run(self, line, status=0, env=None):
         command = [*UNPRIVILEGED, f"{self.fleet.programs}/bulkhead", *line.split()]
         env = {"HOME": str(self.home), "PATH": os.environ["PATH"]} | (self.env if env is None else env)
-        done = subprocess.run(command, check=False, env=env, cwd=self.home, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
+        done = subprocess.run(
+            command,
+            check=False,
+            env=env,
+            cwd=self.home,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_SECONDS,
+        )
         assert done.returncode == status, f"{line}: {done.returncode} {done.stdout} {done.stderr}"
         return done
 
@@ -46,10 +64,14 @@ class Tenant:
         return sorted(problem["path"] for problem in self.json(line, 1)["problems"])
 
     def states(self, url):
-        return {row["url"].removeprefix("s3://box/"): row["state"] for row in self.json(f"archive list {url}")}
+        return {
+            row["url"].removeprefix(f"s3://{self.bucket}/"): row["state"] for row in self.json(f"archive list {url}")
+        }
 
     def keys(self, prefix):
-        return [found["Key"] for found in self.s3.list_objects_v2(Bucket="box", Prefix=prefix).get("Contents", [])]
+        return [
+            found["Key"] for found in self.s3.list_objects_v2(Bucket=self.bucket, Prefix=prefix).get("Contents", [])
+        ]
 
     def write(self, directory, files):
         for name, content in files.items():
@@ -74,7 +96,13 @@ def snapshot(top):
             elif stat.S_ISREG(status.st_mode):
                 with open(os.open(name, os.O_RDONLY, dir_fd=fd), "rb") as file:
                     content = status.st_nlink, hashlib.sha256(file.read()).hexdigest()
-            found[os.path.relpath(f"{parent}/{name}", top)] = status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns, content
+            found[os.path.relpath(f"{parent}/{name}", top)] = (
+                status.st_mode,
+                status.st_uid,
+                status.st_gid,
+                status.st_mtime_ns,
+                content,
+            )
     return found
 
 
@@ -122,39 +150,55 @@ def noise(seed, size):
     return random.Random(seed).randbytes(size)
 
 
-def test_archives_restore_exactly_and_send_only_new_data(fleet):
-    tenant = Tenant(fleet)
+@pytest.fixture(autouse=True)
+def removable_scratch(scratch):
+    """Only root could otherwise remove the read-only directories that these tests create."""
+    yield
+    subprocess.run(["chmod", "-R", "u+rwX", scratch], check=True)
+
+
+def test_archives_restore_exactly_and_send_only_new_data(account):
+    tenant = Tenant(account, "exact")
     for check in (odd_files, only_new_data, settings_and_credentials, interruptions, changing_and_unreadable_files):
         check(tenant)
 
 
-def test_archives_leave_other_files_and_objects_alone(fleet):
-    tenant = Tenant(fleet)
-    for check in (other_objects, concurrent_writers, locked_bucket, existing_targets, hostile_manifests, replicas, quotas, failed_deletion):
+def test_archives_leave_other_files_and_objects_alone(account):
+    tenant = Tenant(account, "mixed")
+    for check in (
+        other_objects,
+        concurrent_writers,
+        locked_bucket,
+        existing_targets,
+        hostile_manifests,
+        replicas,
+        quotas,
+        failed_deletion,
+    ):
         check(tenant)
 
 
 def failed_deletion(tenant):
     tenant.write("half", {"a": b"a", "b": b"b"})
-    tenant.json("archive create half s3://box/half/1")
+    tenant.json("archive create half s3://mixed/half/1")
     with relay(tenant, lambda method, _: method == "DELETE" and "refuse") as option:
-        tenant.run(f"archive delete s3://box/half/1 --yes {option}", 1)
-    assert tenant.states("s3://box/half/") == {"half/1": "damaged"}
-    tenant.json("archive delete s3://box/half/1")
+        tenant.run(f"archive delete s3://mixed/half/1 --yes {option}", 1)
+    assert tenant.states("s3://mixed/half/") == {"half/1": "damaged"}
+    tenant.json("archive delete s3://mixed/half/1")
     assert tenant.keys("half/") == []
 
 
 def replicas(tenant):
     top = tenant.write("replicated", {"small": b"small", "medium": noise(20, 100_000), "large": noise(21, MIB)})
-    for bucket in ("near", "far"):
+    for bucket in ("mixed-near", "mixed-far"):
         tenant.account.bucket(bucket, versions=True)
-    tenant.json("dedup enable s3://near")
-    tenant.json("archive create replicated s3://near/1")
-    tenant.account.replicate("near", "far")
-    assert tenant.json("archive create replicated s3://near/2")["unchanged_files"] == 3
-    wait("the replicas", lambda: tenant.s3.list_objects_v2(Bucket="far", Prefix="2/")["KeyCount"] == 3)
-    wait("the archive manifest", lambda: tenant.states("s3://far") == {"s3://far/2": "complete"})
-    tenant.assert_restores("s3://far/2", top)
+    tenant.json("dedup enable s3://mixed-near")
+    tenant.json("archive create replicated s3://mixed-near/1")
+    tenant.account.replicate("mixed-near", "mixed-far")
+    assert tenant.json("archive create replicated s3://mixed-near/2")["unchanged_files"] == 3
+    wait("the replicas", lambda: tenant.s3.list_objects_v2(Bucket="mixed-far", Prefix="2/")["KeyCount"] == 3)
+    wait("the archive manifest", lambda: tenant.states("s3://mixed-far") == {"s3://mixed-far/2": "complete"})
+    tenant.assert_restores("s3://mixed-far/2", top)
 
 
 def quotas(tenant):
@@ -164,16 +208,30 @@ def quotas(tenant):
     for name in ("limited/1", "limited/2"):
         used = fleet.json("usage", account)["accounts"][0]["current"]["logical_bytes"]
         fleet.run("account", "quota", account, "--bytes", used + 250_000)
-        tenant.fails(f"archive create limited s3://box/{name}", "QuotaExceeded")
-        assert tenant.states("s3://box/limited/")[name] == "unfinished"
+        tenant.fails(f"archive create limited s3://mixed/{name}", "QuotaExceeded")
+        assert tenant.states("s3://mixed/limited/")[name] == "unfinished"
         fleet.run("account", "quota", account, "--bytes", "none")
-        assert tenant.json(f"archive create limited s3://box/{name}")["resumed"]
-        tenant.assert_restores(f"s3://box/{name}", top)
+        assert tenant.json(f"archive create limited s3://mixed/{name}")["resumed"]
+        tenant.assert_restores(f"s3://mixed/{name}", top)
 
 
 def odd_files(tenant):
-    names = ["a b+c&<d>%41?#", " x ", "line\nfeed", os.fsdecode(b"caf\xe9"), "研究", "x.bulkhead-archive", "d/f", "d.txt", "d0", "n" * 255, "back\\slash"]
-    top = tenant.write("odd", {name: os.fsencode(name) for name in names} | {"empty": b"", "holes": bytes(MIB) + b"x" + bytes(MIB)})
+    names = [
+        "a b+c&<d>%41?#",
+        " x ",
+        "line\nfeed",
+        os.fsdecode(b"caf\xe9"),
+        "研究",
+        "x.bulkhead-archive",
+        "d/f",
+        "d.txt",
+        "d0",
+        "n" * 255,
+        "back\\slash",
+    ]
+    top = tenant.write(
+        "odd", {name: os.fsencode(name) for name in names} | {"empty": b"", "holes": bytes(MIB) + b"x" + bytes(MIB)}
+    )
     (top / "nothing").mkdir()
     (top / "dangling").symlink_to(os.fsdecode(b"../\xff"))
     (top / "loop").symlink_to(".")
@@ -184,83 +242,99 @@ def odd_files(tenant):
         os.chown(top / "d0", 12, 34)
     (top / "d0").chmod(0o4755)
     (top / "d").chmod(0o555)
-    subprocess.run(["bash", "-ec", 'for _ in {1..20}; do mkdir "$0"; cd "$0"; done; echo deep > file', "p" * 250], cwd=top, check=True)
+    subprocess.run(
+        ["bash", "-ec", 'for _ in {1..20}; do mkdir "$0"; cd "$0"; done; echo deep > file', "p" * 250],
+        cwd=top,
+        check=True,
+    )
     for name in ("odd/1", "odd/2"):
-        assert tenant.json(f"archive create odd s3://box/{name}")["files"] == len(names) + 4
-    assert read(tenant.s3, "box", f"odd/2/{names[0]}") == names[0].encode()
-    tenant.json("archive delete s3://box/odd/1")
+        assert tenant.json(f"archive create odd s3://exact/{name}")["files"] == len(names) + 4
+    assert read(tenant.s3, "exact", f"odd/2/{names[0]}") == names[0].encode()
+    tenant.json("archive delete s3://exact/odd/1")
     assert tenant.keys("odd/1") == []
-    tenant.assert_restores("s3://box/odd/2", top)
-    assert {"caf%E9", "line%0Afeed", "nothing/"} <= {entry["path"] for entry in tenant.json("archive list --files s3://box/odd/2")}
-    assert tenant.json("archive diff s3://box/odd/2 restored-box-odd-2") == []
+    tenant.assert_restores("s3://exact/odd/2", top)
+    assert {"caf%E9", "line%0Afeed", "nothing/"} <= {
+        entry["path"] for entry in tenant.json("archive list --files s3://exact/odd/2")
+    }
+    assert tenant.json("archive diff s3://exact/odd/2 restored-exact-odd-2") == []
     for number, (paths, expected) in enumerate([("./d/", {"d", "d/f"}), ("hard", {"hard"}), ("empty", {"empty"})]):
-        tenant.json(f"archive restore s3://box/odd/2 some-{number} {paths}")
+        tenant.json(f"archive restore s3://exact/odd/2 some-{number} {paths}")
         assert snapshot(tenant.home / f"some-{number}").keys() == {".", *expected}
-    tenant.fails("archive restore s3://box/odd/2 none d/g", "does not contain")
+    tenant.fails("archive restore s3://exact/odd/2 none d/g", "does not contain")
 
 
 def only_new_data(tenant):
     large = noise(1, 10 * MIB)
     top = tenant.write("data", {f"small/{n:03}": noise(n, 500) for n in range(600)} | {"large": large})
-    assert tenant.json("archive create data s3://box/data/1")["sent_bytes"] > len(large)
+    assert tenant.json("archive create data s3://exact/data/1")["sent_bytes"] > len(large)
     for n in range(0, 600, 100):
         before = (path := top / f"small/{n:03}").stat()
         path.write_bytes(noise(1000 + n, 500))
         os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-    second = tenant.json("archive create data s3://box/data/2")
+    second = tenant.json("archive create data s3://exact/data/2")
     # The hashes in the archive manifest alone take 28,800 bytes.
-    assert (second["previous"], second["unchanged_files"]) == ("s3://box/data/1", 595) and second["sent_bytes"] < 12_000, second
+    assert (second["previous"], second["unchanged_files"]) == ("s3://exact/data/1", 595) and second[
+        "sent_bytes"
+    ] < 12_000, second
     tenant.write("data", {"large": b"front" + large, "part": large[MIB : 4 * MIB]})
     (top / "small/001").unlink()
     (top / "small/002").chmod(0o400)
-    third = tenant.json("archive create data s3://box/data/3")
-    assert third["previous"] == "s3://box/data/2" and third["sent_bytes"] < MIB, third
-    for other in ("s3://box/data/3", "data"):
-        changes = {row["path"]: row["change"] for row in tenant.json(f"archive diff s3://box/data/2 {other}")}
-        assert changes == {"large": "modified", "part": "added", "small/001": "removed", "small/002": "metadata"}, changes
-    status = tenant.json("dedup status s3://box")
+    third = tenant.json("archive create data s3://exact/data/3")
+    assert third["previous"] == "s3://exact/data/2" and third["sent_bytes"] < MIB, third
+    for other in ("s3://exact/data/3", "data"):
+        changes = {row["path"]: row["change"] for row in tenant.json(f"archive diff s3://exact/data/2 {other}")}
+        assert changes == {"large": "modified", "part": "added", "small/001": "removed", "small/002": "metadata"}, (
+            changes
+        )
+    status = tenant.json("dedup status s3://exact")
     assert status["enabled"] and status["stored_bytes"] < 0.4 * status["logical_bytes"], status
-    tenant.json("archive delete s3://box/data/1")
-    tenant.assert_restores("s3://box/data/3", top)
-    assert tenant.states("s3://box") == dict.fromkeys(["odd/2", "data/2", "data/3"], "complete")
+    tenant.json("archive delete s3://exact/data/1")
+    tenant.assert_restores("s3://exact/data/3", top)
+    assert tenant.states("s3://exact") == dict.fromkeys(["odd/2", "data/2", "data/3"], "complete")
 
 
 def settings_and_credentials(tenant):
-    tenant.account.bucket("plain")
+    tenant.account.bucket("no-dedup")
     for key in ("a b", "a+b"):
-        tenant.s3.put_object(Bucket="plain", Key=key, Body=key.encode() + noise(2, 2 * MIB))
-    assert 2 * MIB < tenant.json("dedup estimate s3://plain")["estimated_stored_bytes"] < 2.3 * MIB
+        tenant.s3.put_object(Bucket="no-dedup", Key=key, Body=key.encode() + noise(2, 2 * MIB))
+    assert 2 * MIB < tenant.json("dedup estimate s3://no-dedup")["estimated_stored_bytes"] < 2.3 * MIB
     for verb in ("enable", "disable"):
-        tenant.json(f"dedup {verb} s3://plain")
-        assert tenant.json("dedup status s3://plain")["enabled"] == (verb == "enable")
+        tenant.json(f"dedup {verb} s3://no-dedup")
+        assert tenant.json("dedup status s3://no-dedup")["enabled"] == (verb == "enable")
     tenant.fails("dedup enable s3://absent", "NoSuchBucket")
-    tenant.fails("archive create absent s3://box/absent", "cannot open the directory")
-    tenant.fails("archive create data s3://box", "not a valid archive name")
-    tenant.fails("archive list s3://box", "no S3 endpoint", env={})
-    tenant.fails(f"archive list s3://box --endpoint-url {tenant.endpoint}", "no access key", env={})
+    tenant.fails("archive create absent s3://exact/absent", "cannot open the directory")
+    tenant.fails("archive create data s3://exact", "not a valid archive name")
+    tenant.fails("archive list s3://exact", "no S3 endpoint", env={})
+    tenant.fails(f"archive list s3://exact --endpoint-url {tenant.endpoint}", "no access key", env={})
     iam = tenant.account.client("iam")
     iam.create_user(UserName="job")
-    allow = {"Effect": "Allow", "Action": ["s3:ListBucket", "s3:GetObject", "s3:PutObject"], "Resource": ["arn:aws:s3:::box", "arn:aws:s3:::box/job/*"]}
-    iam.put_user_policy(UserName="job", PolicyName="job", PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
+    allow = {
+        "Effect": "Allow",
+        "Action": ["s3:ListBucket", "s3:GetObject", "s3:PutObject"],
+        "Resource": ["arn:aws:s3:::exact", "arn:aws:s3:::exact/job/*"],
+    }
+    iam.put_user_policy(
+        UserName="job", PolicyName="job", PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [allow]})
+    )
     key = iam.create_access_key(UserName="job")["AccessKey"]
     credentials = f"[job]\naws_access_key_id = {key['AccessKeyId']}\naws_secret_access_key = {key['SecretAccessKey']}\n"
     config = f"[profile job]\ns3 =\n  addressing_style = path\nendpoint_url = {tenant.endpoint}\n"
     tenant.write(".aws", {"credentials": credentials.encode(), "config": config.encode()})
     tenant.write("job", {"file": noise(3, MIB)})
-    tenant.run("archive create job s3://box/job/1", env={"AWS_PROFILE": "job"})
-    tenant.fails("archive delete s3://box/job/1 --profile job", "AccessDenied")
-    assert tenant.json("archive verify s3://box/job/1")["files"] == 1
+    tenant.run("archive create job s3://exact/job/1", env={"AWS_PROFILE": "job"})
+    tenant.fails("archive delete s3://exact/job/1 --profile job", "AccessDenied")
+    assert tenant.json("archive verify s3://exact/job/1")["files"] == 1
 
 
 def interruptions(tenant):
     """Uses the ordinary bucket, so that only resuming can save bytes."""
     top = tenant.write("resume", {f"a{n}": noise(n, 200_000) for n in range(10)} | {"z": noise(4, 9 * MIB)})
-    create, seen = "archive create resume s3://plain/1", []
+    create, seen = "archive create resume s3://no-dedup/1", []
     with relay(tenant, lambda _, path: "partNumber=2" in path and "refuse") as option:
         tenant.fails(f"{create} {option}", "403")
-    assert tenant.states("s3://plain") == {"s3://plain/1": "unfinished"}
-    tenant.fails("archive restore s3://plain/1 none", "unfinished")
-    tenant.fails("archive create job s3://plain/1", "unfinished archive of")
+    assert tenant.states("s3://no-dedup") == {"s3://no-dedup/1": "unfinished"}
+    tenant.fails("archive restore s3://no-dedup/1 none", "unfinished")
+    tenant.fails("archive create job s3://no-dedup/1", "unfinished archive of")
 
     def refuse_manifest(_, path):
         seen.append(path)
@@ -272,7 +346,7 @@ def interruptions(tenant):
     tenant.write("resume", {"a3": b"changed"})
     resumed = tenant.json(create)
     assert resumed["resumed"] and resumed["sent_bytes"] < 10_000, resumed
-    tenant.assert_restores("s3://plain/1", top)
+    tenant.assert_restores("s3://no-dedup/1", top)
 
     def lose_first_response(*request):
         seen.append(request)
@@ -280,9 +354,9 @@ def interruptions(tenant):
 
     tenant.write("resume", {"a4": b"changed", "b": noise(5, 300_000), "c": bytes(9 * MIB)})
     with relay(tenant, lose_first_response) as option:
-        tenant.json(f"archive create resume s3://plain/2 {option}")
-        tenant.json(f"archive delete s3://plain/1 {option}")
-    tenant.assert_restores("s3://plain/2", top)
+        tenant.json(f"archive create resume s3://no-dedup/2 {option}")
+        tenant.json(f"archive delete s3://no-dedup/1 {option}")
+    tenant.assert_restores("s3://no-dedup/2", top)
 
 
 def changing_and_unreadable_files(tenant):
@@ -290,70 +364,85 @@ def changing_and_unreadable_files(tenant):
     for name in ("secret", "closed"):
         (top / name).chmod(0)
     with relay(tenant, once("/log?", lambda: (top / "log").write_bytes(b"rotated"))) as option:
-        assert tenant.problems(f"archive create live s3://box/live/1 {option}") == ["closed/", "log", "secret"]
-    assert read(tenant.s3, "box", "live/1/good") == b"z"
+        assert tenant.problems(f"archive create live s3://exact/live/1 {option}") == ["closed/", "log", "secret"]
+    assert read(tenant.s3, "exact", "live/1/good") == b"z"
     for name in ("secret", "closed"):
         (top / name).chmod(0o700)
-    tenant.json("archive create live s3://box/live/2")
-    assert tenant.states("s3://box/live") == {"live/1": "incomplete", "live/2": "complete"}
-    tenant.assert_restores("s3://box/live/2", top)
+    tenant.json("archive create live s3://exact/live/2")
+    assert tenant.states("s3://exact/live") == {"live/1": "incomplete", "live/2": "complete"}
+    tenant.assert_restores("s3://exact/live/2", top)
 
 
 def other_objects(tenant):
     top = tenant.write("tree", {"a": b"a", "b": b"b", "d/c": b"c"})
     for name in ("x", "x/inner"):
-        tenant.json(f"archive create tree s3://box/{name}")
-    tenant.fails("archive create tree s3://box/x", "already exists")
-    tenant.fails("archive create tree s3://box/x/d", "already contains objects")
-    tenant.fails("archive delete s3://box/x/d --unfinished", "not an archive")
-    tenant.fails("archive delete s3://box/x --unfinished", "is finished")
+        tenant.json(f"archive create tree s3://mixed/{name}")
+    tenant.fails("archive create tree s3://mixed/x", "already exists")
+    tenant.fails("archive create tree s3://mixed/x/d", "already contains objects")
+    tenant.fails("archive delete s3://mixed/x/d --unfinished", "not an archive")
+    tenant.fails("archive delete s3://mixed/x --unfinished", "is finished")
     for key in ("x/a", "x/foreign"):
-        tenant.s3.put_object(Bucket="box", Key=key, Body=b"!")
-    tenant.s3.delete_object(Bucket="box", Key="x/b")
-    assert tenant.problems("archive verify s3://box/x") == tenant.problems("archive restore s3://box/x partial") == ["a", "b"]
+        tenant.s3.put_object(Bucket="mixed", Key=key, Body=b"!")
+    tenant.s3.delete_object(Bucket="mixed", Key="x/b")
+    assert (
+        tenant.problems("archive verify s3://mixed/x")
+        == tenant.problems("archive restore s3://mixed/x partial")
+        == ["a", "b"]
+    )
     assert snapshot(tenant.home / "partial").keys() == {".", "d", "d/c"}
-    assert tenant.json("archive create tree s3://box/x2")["previous"] == "s3://box/x"
-    assert tenant.json("archive delete s3://box/x")["other_objects_remain"]
+    assert tenant.json("archive create tree s3://mixed/x2")["previous"] == "s3://mixed/x"
+    assert tenant.json("archive delete s3://mixed/x")["other_objects_remain"]
     assert [key for key in tenant.keys("x/") if "inner" not in key] == ["x/a", "x/foreign"]
     for name in ("x2", "x/inner"):
-        tenant.assert_restores(f"s3://box/{name}", top)
+        tenant.assert_restores(f"s3://mixed/{name}", top)
 
 
 def concurrent_writers(tenant):
     def overtake():
         tenant.write("tree", {"a": b"newer"})
-        tenant.json("archive create tree s3://box/race/1")
+        tenant.json("archive create tree s3://mixed/race/1")
 
     with relay(tenant, once("bulkhead-put", overtake)) as option:
-        tenant.fails(f"archive create tree s3://box/race/1 {option}", "another client wrote")
-    tenant.assert_restores("s3://box/race/1", tenant.home / "tree")
-    with relay(tenant, once("bulkhead-copy", lambda: tenant.s3.put_object(Bucket="box", Key="race/2/a", Body=b"!"))) as option:
-        tenant.fails(f"archive create tree s3://box/race/2 {option}", "another client wrote")
-    tenant.json("archive create tree s3://box/race/2/inner")
-    tenant.fails("archive delete s3://box/race/2", "--unfinished")
-    tenant.fails("archive delete s3://box/race/2 --unfinished", "contains the archive")
-    assert read(tenant.s3, "box", "race/2/a") == b"!"
-    tenant.json("archive delete s3://box/race/2/inner")
-    tenant.s3.create_multipart_upload(Bucket="box", Key="race/2/large")
-    with relay(tenant, once("bulkhead-archive?bulkhead-delta", lambda: tenant.json("archive delete s3://box/race/2 --unfinished"))) as option:
-        tenant.fails(f"archive create tree s3://box/race/2 {option}", "taken over or deleted")
-    assert tenant.keys("race/2") == [] and "Uploads" not in tenant.s3.list_multipart_uploads(Bucket="box")
+        tenant.fails(f"archive create tree s3://mixed/race/1 {option}", "another client wrote")
+    tenant.assert_restores("s3://mixed/race/1", tenant.home / "tree")
+    with relay(
+        tenant, once("bulkhead-copy", lambda: tenant.s3.put_object(Bucket="mixed", Key="race/2/a", Body=b"!"))
+    ) as option:
+        tenant.fails(f"archive create tree s3://mixed/race/2 {option}", "another client wrote")
+    tenant.json("archive create tree s3://mixed/race/2/inner")
+    tenant.fails("archive delete s3://mixed/race/2", "--unfinished")
+    tenant.fails("archive delete s3://mixed/race/2 --unfinished", "contains the archive")
+    assert read(tenant.s3, "mixed", "race/2/a") == b"!"
+    tenant.json("archive delete s3://mixed/race/2/inner")
+    tenant.s3.create_multipart_upload(Bucket="mixed", Key="race/2/large")
+    with relay(
+        tenant,
+        once("bulkhead-archive?bulkhead-delta", lambda: tenant.json("archive delete s3://mixed/race/2 --unfinished")),
+    ) as option:
+        tenant.fails(f"archive create tree s3://mixed/race/2 {option}", "taken over or deleted")
+    assert tenant.keys("race/2") == [] and "Uploads" not in tenant.s3.list_multipart_uploads(Bucket="mixed")
 
 
 def locked_bucket(tenant):
     """The bucket also has a KMS key."""
-    tenant.account.bucket("locked", lock=True)
+    tenant.account.bucket("mixed-locked", lock=True)
     lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}}
-    tenant.s3.put_object_lock_configuration(Bucket="locked", ObjectLockConfiguration=lock)
-    default = {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": tenant.account.client("kms").create_key()["KeyMetadata"]["Arn"]}
-    tenant.s3.put_bucket_encryption(Bucket="locked", ServerSideEncryptionConfiguration={"Rules": [{"ApplyServerSideEncryptionByDefault": default}]})
+    tenant.s3.put_object_lock_configuration(Bucket="mixed-locked", ObjectLockConfiguration=lock)
+    default = {
+        "SSEAlgorithm": "aws:kms",
+        "KMSMasterKeyID": tenant.account.client("kms").create_key()["KeyMetadata"]["Arn"],
+    }
+    tenant.s3.put_bucket_encryption(
+        Bucket="mixed-locked",
+        ServerSideEncryptionConfiguration={"Rules": [{"ApplyServerSideEncryptionByDefault": default}]},
+    )
     for name in "12":
-        tenant.json(f"archive create tree s3://locked/{name}")
-    assert tenant.json("archive delete s3://locked/2")["versions_remain"]
-    assert tenant.states("s3://locked") == {"s3://locked/1": "complete"}
-    for marker in tenant.s3.list_object_versions(Bucket="locked")["DeleteMarkers"]:
-        tenant.s3.delete_object(Bucket="locked", Key=marker["Key"], VersionId=marker["VersionId"])
-    tenant.assert_restores("s3://locked/2", tenant.home / "tree")
+        tenant.json(f"archive create tree s3://mixed-locked/{name}")
+    assert tenant.json("archive delete s3://mixed-locked/2")["versions_remain"]
+    assert tenant.states("s3://mixed-locked") == {"s3://mixed-locked/1": "complete"}
+    for marker in tenant.s3.list_object_versions(Bucket="mixed-locked")["DeleteMarkers"]:
+        tenant.s3.delete_object(Bucket="mixed-locked", Key=marker["Key"], VersionId=marker["VersionId"])
+    tenant.assert_restores("s3://mixed-locked/2", tenant.home / "tree")
 
 
 def existing_targets(tenant):
@@ -362,30 +451,42 @@ def existing_targets(tenant):
     (target / "a").symlink_to(outside / "a")
     (target / "b").hardlink_to(outside / "b")
     (target / "d").symlink_to(outside)
-    tenant.fails("archive restore s3://box/x2 target", "not empty")
-    assert tenant.problems("archive restore s3://box/x2 target --overwrite") == ["d/", "d/c"]
+    tenant.fails("archive restore s3://mixed/x2 target", "not empty")
+    assert tenant.problems("archive restore s3://mixed/x2 target --overwrite") == ["d/", "d/c"]
     assert snapshot(outside) == before
     (target / "d").unlink()
     inode = (target / "a").stat().st_ino
-    tenant.json("archive restore s3://box/x2 target --overwrite")
+    tenant.json("archive restore s3://mixed/x2 target --overwrite")
     assert [(target / name).read_bytes() for name in ("a", "b", "d/c", "mine")] == [b"a", b"b", b"c", b"3"]
     assert (target / "a").stat().st_ino == inode
 
 
 def hostile_manifests(tenant):
-    original, outside = read(tenant.s3, "box", "x2.bulkhead-archive"), tenant.home / "outside"
+    original, outside = read(tenant.s3, "mixed", "x2.bulkhead-archive"), tenant.home / "outside"
     header, top, a, _, d, c = map(json.loads, original.splitlines())
     link, before = top | {"path": "d", "kind": "symlink", "target": str(outside)}, snapshot(outside)
     # The padding puts the link in a batch that is finished before its namesake is reached.
     padding = [d | {"path": f"d-{n:04}/"} for n in range(1600)]
-    cases = [([link | {"path": path}], "unsafe") for path in ("../outside/new", "%2E%2E%2Foutside/new", f"{outside}/new", "a%00")]
-    cases += [([d | {"path": "../"}], "unsafe"), ([link, c], "unsafe"), ([a, a], "out of order"), ([link, *padding, d, c], "symbolic link")]
+    cases = [
+        ([link | {"path": path}], "unsafe")
+        for path in ("../outside/new", "%2E%2E%2Foutside/new", f"{outside}/new", "a%00")
+    ]
+    cases += [
+        ([d | {"path": "../"}], "unsafe"),
+        ([link, c], "unsafe"),
+        ([a, a], "out of order"),
+        ([link, *padding, d, c], "symbolic link"),
+    ]
     for number, (entries, message) in enumerate(cases):
         lines = "".join(json.dumps(entry) + "\n" for entry in [top, *entries]).encode()
         header["summary"]["sha256"] = hashlib.sha256(lines).hexdigest()
-        tenant.s3.put_object(Bucket="box", Key="x2.bulkhead-archive", Body=json.dumps(header).encode() + b"\n" + lines)
-        tenant.fails(f"archive restore s3://box/x2 hostile-{number}", message)
+        tenant.s3.put_object(
+            Bucket="mixed", Key="x2.bulkhead-archive", Body=json.dumps(header).encode() + b"\n" + lines
+        )
+        tenant.fails(f"archive restore s3://mixed/x2 hostile-{number}", message)
         assert snapshot(outside) == before
-    tenant.s3.put_object(Bucket="box", Key="x2.bulkhead-archive", Body=b"".join(original.splitlines(keepends=True)[:-1]))
-    tenant.fails("archive verify s3://box/x2", "truncated")
-    assert tenant.json("archive create tree s3://box/x3")["previous"] is None
+    tenant.s3.put_object(
+        Bucket="mixed", Key="x2.bulkhead-archive", Body=b"".join(original.splitlines(keepends=True)[:-1])
+    )
+    tenant.fails("archive verify s3://mixed/x2", "truncated")
+    assert tenant.json("archive create tree s3://mixed/x3")["previous"] is None

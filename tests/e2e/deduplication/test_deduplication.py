@@ -7,11 +7,16 @@ import random
 import re
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import urllib3
 from support.dedup import document, enable, is_enabled, request, setting, sizes, steady
-from support.fleet import Account, compliance, moment, read, wait
-from access.test_condition_keys import allow, metrics, policy
-from s3.test_objects import error
+from support.errors import error
+from support.fleet import compliance, moment, read, wait
+from support.identities import create_user
+from support.policies import allow, policy
+from support.signals import metrics
+
+pytestmark = pytest.mark.any_endpoint
 
 MIB = 1 << 20
 
@@ -45,7 +50,10 @@ def grant(owner, bucket, other):
 def encryptions(account, bucket):
     """Returns the parameters of writes with different keys, by name."""
     kms, named = account.client("kms"), {"ServerSideEncryption": "aws:kms"}
-    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}, "BlockedEncryptionTypes": {"EncryptionType": ["NONE"]}}
+    rule = {
+        "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"},
+        "BlockedEncryptionTypes": {"EncryptionType": ["NONE"]},
+    }
     account.s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
     return {
         "s3": {"ServerSideEncryption": "AES256"},
@@ -79,19 +87,32 @@ def copies_share_only_under_the_same_key(account):
     for bucket, body in (("inline", data(1, 1000)), ("chunks", data(2, 70_000))):
         account.bucket(bucket)
         s3, modes = account.s3, encryptions(account, bucket)
-        etags = {name: s3.put_object(Bucket=bucket, Key=name, Body=body, **mode)["ETag"] for name, mode in modes.items()}
+        etags = {
+            name: s3.put_object(Bucket=bucket, Key=name, Body=body, **mode)["ETag"] for name, mode in modes.items()
+        }
         logical = used = len(modes) * len(body)
         for source, target in itertools.product(modes, modes):
             keys = modes[target] | customer_key(modes[source], "CopySource")
             copied = s3.copy_object(Bucket=bucket, Key=f"{source}/{target}", CopySource=f"{bucket}/{source}", **keys)
             logical, used = logical + len(body), used + (0 if source == target else len(body))
-            assert (copied["CopyObjectResult"]["ETag"], sizes(account, bucket)) == (etags[target], (logical, used)), (bucket, source, target)
+            assert (copied["CopyObjectResult"]["ETag"], sizes(account, bucket)) == (etags[target], (logical, used)), (
+                bucket,
+                source,
+                target,
+            )
         wrong = modes["customer-a"] | customer_key(modes["customer-b"], "CopySource")
-        assert error(s3.copy_object, Bucket=bucket, Key="wrong", CopySource=f"{bucket}/customer-a", **wrong) == "InvalidRequest"
+        assert (
+            error(s3.copy_object, Bucket=bucket, Key="wrong", CopySource=f"{bucket}/customer-a", **wrong)
+            == "InvalidRequest"
+        )
         s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": name} for name in modes]})
         assert sizes(account, bucket) == (used, used)
         for source, target in itertools.product(modes, modes):
-            assert read(s3, bucket, f"{source}/{target}", **customer_key(modes[target])) == body, (bucket, source, target)
+            assert read(s3, bucket, f"{source}/{target}", **customer_key(modes[target])) == body, (
+                bucket,
+                source,
+                target,
+            )
         account.client("kms").disable_key(KeyId=modes["named"]["SSEKMSKeyId"])
         assert read(s3, bucket, "named/named") == "KMS.DisabledException" and read(s3, bucket, "named/s3") == body
 
@@ -102,13 +123,22 @@ def copies_of_ranges_outlive_their_source(account):
         account.bucket(bucket)
     s3.put_object(Bucket="source", Key="k", Body=body)
     before, whole = stored(account), {"CopySource": "source/k"}
-    parts = upload(s3, "ranges", "parts", [whole | {"CopySourceRange": f"bytes=7-{cut - 1}"}, whole | {"CopySourceRange": "bytes=3-70002"}])
+    parts = upload(
+        s3,
+        "ranges",
+        "parts",
+        [whole | {"CopySourceRange": f"bytes=7-{cut - 1}"}, whole | {"CopySourceRange": "bytes=3-70002"}],
+    )
     assert [part["ETag"] for part in parts] == [etag(body[7:cut]), etag(body[3:70_003])]
     joined = body[7:cut] + body[3:70_003]
-    copied = s3.copy_object(Bucket="ranges", Key="joined", CopySource="ranges/parts", ChecksumAlgorithm="SHA256")["CopyObjectResult"]
+    copied = s3.copy_object(Bucket="ranges", Key="joined", CopySource="ranges/parts", ChecksumAlgorithm="SHA256")[
+        "CopyObjectResult"
+    ]
     assert copied["ETag"] == etag(joined) and "ChecksumSHA256" in copied
     upload(s3, "ranges", "twice", [whole, whole])
-    s3.copy_object(Bucket="ranges", Key="twice", CopySource="ranges/twice", MetadataDirective="REPLACE", Metadata={"a": "b"})
+    s3.copy_object(
+        Bucket="ranges", Key="twice", CopySource="ranges/twice", MetadataDirective="REPLACE", Metadata={"a": "b"}
+    )
     assert stored(account) == before and sizes(account, "ranges") == (2 * len(joined) + 2 * len(body), len(body))
 
     s3.delete_object(Bucket="source", Key="k")
@@ -118,7 +148,10 @@ def copies_of_ranges_outlive_their_source(account):
         s3.delete_object(Bucket="ranges", Key=key)
     assert stored(account) == before - len(body) and sizes(account, "ranges") == (0, 0)
 
-    for bucket, key, more in (("inline", "s3/s3", {}), ("chunks", "managed/managed", {"ServerSideEncryption": "aws:kms"})):
+    for bucket, key, more in (
+        ("inline", "s3/s3", {}),
+        ("chunks", "managed/managed", {"ServerSideEncryption": "aws:kms"}),
+    ):
         upload(s3, "ranges", bucket, [{"CopySource": f"{bucket}/{key}", "CopySourceRange": "bytes=10-19"}], **more)
         assert read(s3, "ranges", bucket) == read(s3, bucket, key)[10:20]
     assert sizes(account, "ranges") == (20, 20)
@@ -134,10 +167,15 @@ def usage_shows_the_saving(account):
         account.s3.copy_object(Bucket=bucket, Key="copy", CopySource="first/k")
     (used,) = (one for one in fleet.json("usage")["accounts"] if one["account_id"] == account.id)
     assert used["current"] == {"logical_bytes": 3 * MIB, "stored_bytes": MIB}
-    assert [one["current"] for one in used["buckets"] if one["bucket"]] == [{"logical_bytes": n * MIB, "stored_bytes": MIB} for n in (2, 1)]
+    assert [one["current"] for one in used["buckets"] if one["bucket"]] == [
+        {"logical_bytes": n * MIB, "stored_bytes": MIB} for n in (2, 1)
+    ]
     assert re.search(r"owner.* 3\.0 MiB +1\.0 MiB\n", fleet.run("usage").stdout)
     assert re.search(r"\nfirst +2\.0 MiB +1\.0 MiB\n", fleet.run("usage", account.id, "--buckets").stdout)
-    wait("the metric", lambda: re.search(rf"\nbulkhead_cell_saved_bytes\S* {2 * MIB}\n", metrics(fleet, f"{account.cell()}-1")))
+    wait(
+        "the metric",
+        lambda: re.search(rf"\nbulkhead_cell_saved_bytes\S* {2 * MIB}\n", metrics(fleet, f"{account.cell()}-1")),
+    )
 
 
 def accounts_share_nothing(owner, other):
@@ -170,21 +208,25 @@ def test_copies_share_bytes_within_an_account(fleet):
 
 def the_setting_is_checked(account):
     account.bucket("setting")
-    for body in (document("Suspended"), b"<DeduplicationConfiguration/>", document("Enabled").replace(b"<S", b"<Size/><S"), b"<"):
+    for body in (
+        document("Suspended"),
+        b"<DeduplicationConfiguration/>",
+        document("Enabled").replace(b"<S", b"<Size/><S"),
+        b"<",
+    ):
         response = setting(account, "PUT", "setting", body)
         assert response.status == 400 and b"MalformedXML" in response.body, response
     assert setting(account, "PUT", "missing", document("Enabled")).status == 404
     assert request(account, "DELETE", "/setting?deduplication").status == 405
     assert not is_enabled(account, "setting")
-    iam = account.client("iam")
     for verb, expected in (("Get", [200, 403]), ("Put", [403, 200])):
-        iam.create_user(UserName=verb)
         rights = policy(allow(f"s3:{verb}BucketDeduplication", "arn:aws:s3:::setting"), allow("s3:ListAllMyBuckets"))
-        iam.put_user_policy(UserName=verb, PolicyName="own", PolicyDocument=rights)
-        key = iam.create_access_key(UserName=verb)["AccessKey"]
-        user = Account(account.fleet, account.key | {"access_key_id": key["AccessKeyId"], "secret_access_key": key["SecretAccessKey"]})
+        user = create_user(account, verb, rights)
         wait("the user's key", user.s3.list_buckets)
-        assert [setting(user, "GET", "setting").status, setting(user, "PUT", "setting", document("Enabled")).status] == expected
+        assert [
+            setting(user, "GET", "setting").status,
+            setting(user, "PUT", "setting", document("Enabled")).status,
+        ] == expected
     assert is_enabled(account, "setting")
     account.s3.delete_bucket(Bucket="setting")
     wait("the bucket's name", lambda: account.s3.create_bucket(Bucket="setting"))
@@ -237,11 +279,16 @@ def responses(account, bucket):
             yield call(s3.get_object, key, body[start : start + 450_000], Range=f"bytes={start}-{start + 449_999}")
     for body in (b"", b"small", edited[:MIB]):
         form = s3.generate_presigned_post(Bucket=bucket, Key="form")
-        assert urllib3.PoolManager().request("POST", form["url"], fields=form["fields"] | {"file": ("form", body)}).status == 204
+        assert (
+            urllib3.PoolManager().request("POST", form["url"], fields=form["fields"] | {"file": ("form", body)}).status
+            == 204
+        )
         yield call(s3.get_object, "form", body)
         yield upload(s3, bucket, "part", [body])
         yield call(s3.get_object, "part", body)
-    assert error(s3.put_object, Bucket=bucket, Key="zeros", Body=base[:100_000], IfNoneMatch="*") == "PreconditionFailed"
+    assert (
+        error(s3.put_object, Bucket=bucket, Key="zeros", Body=base[:100_000], IfNoneMatch="*") == "PreconditionFailed"
+    )
     for digest in ({"Content-MD5": "A" * 22 + "=="}, {"x-amz-checksum-crc32": "AAAAAA=="}):
         assert b"BadDigest" in request(account, "PUT", f"/{bucket}/zeros", base[:100_000], digest).body
     yield call(s3.get_object, "zeros", bodies["zeros"])
@@ -253,13 +300,17 @@ def events(account, bucket):
     at = {"QueueUrl": sqs.create_queue(QueueName=bucket)["QueueUrl"]}
     arn = sqs.get_queue_attributes(**at, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
     rules = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
-    account.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=rules, SkipDestinationValidation=True)
+    account.s3.put_bucket_notification_configuration(
+        Bucket=bucket, NotificationConfiguration=rules, SkipDestinationValidation=True
+    )
 
     def receive():
         found = []
         while messages := sqs.receive_message(**at, MaxNumberOfMessages=10, VisibilityTimeout=3600).get("Messages"):
             found += [json.loads(message["Body"])["Records"][0] for message in messages]
-        return sorted((one["eventName"], *(one["s3"]["object"][name] for name in ("key", "size", "eTag"))) for one in found)
+        return sorted(
+            (one["eventName"], *(one["s3"]["object"][name] for name in ("key", "size", "eTag"))) for one in found
+        )
 
     return receive
 
@@ -295,17 +346,26 @@ def versions_expire_unless_locked(account):
     account.bucket("locked", lock=True)
     enable(account, "locked")
     bodies = [base, b"front" + base, base + b"end"]
-    first, locked, last = (s3.put_object(**at, Body=body, **lock)["VersionId"] for body, lock in zip(bodies, ({}, compliance(), {}), strict=True))
+    first, locked, last = (
+        s3.put_object(**at, Body=body, **lock)["VersionId"]
+        for body, lock in zip(bodies, ({}, compliance(), {}), strict=True)
+    )
     assert sizes(account, "locked")[1] < 1.6 * MIB
     assert error(s3.delete_object, **at, VersionId=locked) == "AccessDenied"
-    rule = {"Status": "Enabled", "Filter": {"ObjectSizeGreaterThan": MIB - 1}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+    rule = {
+        "Status": "Enabled",
+        "Filter": {"ObjectSizeGreaterThan": MIB - 1},
+        "NoncurrentVersionExpiration": {"NoncurrentDays": 1},
+    }
     s3.put_bucket_lifecycle_configuration(Bucket="locked", LifecycleConfiguration={"Rules": [rule]})
     s3.delete_object(**at)
     # A running node notices the shorter days only after a minute.
     cell = account.cell()
     for verb in ("kill", "start"):
         account.fleet.nodes(verb, cell)
-    wait("the expiry", lambda: all(error(s3.head_object, **at, VersionId=version) == "404" for version in (first, last)))
+    wait(
+        "the expiry", lambda: all(error(s3.head_object, **at, VersionId=version) == "404" for version in (first, last))
+    )
     assert read(s3, "locked", "k", VersionId=locked) == bodies[1]
 
 

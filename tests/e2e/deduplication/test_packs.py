@@ -3,15 +3,21 @@
 import random
 
 from support.dedup import enable, sizes
-from support.fleet import DEADLINE_SECONDS, blueprint, compliance, moment, read, wait
+from support.fleet import DEADLINE_SECONDS, compliance, moment, read, wait
 
 MIB = 1 << 20
 
 
 def copy_range(s3, bucket, key, source, start, end, **more):
-    upload = {"Bucket": bucket, "Key": key, "UploadId": s3.create_multipart_upload(Bucket=bucket, Key=key, **more)["UploadId"]}
+    upload = {
+        "Bucket": bucket,
+        "Key": key,
+        "UploadId": s3.create_multipart_upload(Bucket=bucket, Key=key, **more)["UploadId"],
+    }
     part = s3.upload_part_copy(**upload, PartNumber=1, CopySource=source, CopySourceRange=f"bytes={start}-{end - 1}")
-    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]})
+    s3.complete_multipart_upload(
+        **upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]}
+    )
 
 
 def stored(account, bucket):
@@ -25,9 +31,7 @@ def assert_deduplicated(account, key, body):
     account.assert_holds("packed", {key: body})
 
 
-@blueprint(census_seconds=10, extent_bytes=32 * MIB)
 def test_packs_are_rewritten_without_tenants_noticing(fleet):
-    fleet.uses_cell_endpoint = False  # The clients must outlive the account's cell.
     account = fleet.account("tenant")
     s3, data = account.s3, random.Random(1).randbytes(8 * MIB)
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)

@@ -7,15 +7,21 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
 from support.dedup import enable, sizes, steady
 from support.fleet import read, wait
-from standbys.test_unsent import fail_over_without, merge
+from support.tools import REPOSITORY
+from support.unsent import fail_over_without, merge
 
 MIB = 1 << 20
-READER = Path(__file__).resolve().parents[3] / "deploy" / "package" / "read-backup"
+READER = REPOSITORY / "deploy" / "package" / "read-backup"
 BASE = random.Random(1).randbytes(2 * MIB)
 # These objects use the pack of BASE, a pack of their own, or none.
-EDITED = {"edited": BASE[MIB:] + b"inserted" + bytes(MIB) + BASE[:MIB], "middle": BASE[300_001:1_500_000], "zeros": bytes(MIB)}
+EDITED = {
+    "edited": BASE[MIB:] + b"inserted" + bytes(MIB) + BASE[:MIB],
+    "middle": BASE[300_001:1_500_000],
+    "zeros": bytes(MIB),
+}
 
 
 def put(account, bucket, bodies):
@@ -26,10 +32,16 @@ def put(account, bucket, bodies):
 
 def copy_parts(account, bucket, key, source, ranges):
     """Returns the arguments that complete the upload."""
-    upload = {"Bucket": bucket, "Key": key, "UploadId": account.s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"]}
+    upload = {
+        "Bucket": bucket,
+        "Key": key,
+        "UploadId": account.s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"],
+    }
     parts = []
     for number, (start, end) in enumerate(ranges, 1):
-        part = account.s3.upload_part_copy(**upload, PartNumber=number, CopySource=source, CopySourceRange=f"bytes={start}-{end - 1}")
+        part = account.s3.upload_part_copy(
+            **upload, PartNumber=number, CopySource=source, CopySourceRange=f"bytes={start}-{end - 1}"
+        )
         parts.append({"PartNumber": number, "ETag": part["CopyPartResult"]["ETag"]})
     return upload | {"MultipartUpload": {"Parts": parts}}
 
@@ -43,12 +55,17 @@ def back_up(fleet, account):
 
 def assert_extracted(fleet, account, buckets):
     with tempfile.TemporaryDirectory() as out:
-        subprocess.run([sys.executable, READER, fleet.backups, fleet.backup_key, account.id, "--extract", out], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [sys.executable, READER, fleet.backups, fleet.backup_key, account.id, "--extract", out],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         for bucket, bodies in buckets.items():
             assert {file.name: file.read_bytes() for file in Path(out, bucket).iterdir()} == bodies, bucket
 
 
 @steady
+@pytest.mark.any_endpoint
 def test_backups_store_shared_blobs_once_and_restores_share_them_again(fleet):
     account = fleet.account("team")
     s3, large = account.s3, random.Random(2).randbytes(5 * MIB)
@@ -65,7 +82,11 @@ def test_backups_store_shared_blobs_once_and_restores_share_them_again(fleet):
     unfinished = copy_parts(account, "other", "unfinished", "packed/edited", [(1, 2 * MIB + 99)])
 
     def copy(suffix):
-        for bucket, bodies, key in (("packed", packed, "edited"), ("plain", plain, "small"), ("plain", plain, "inline")):
+        for bucket, bodies, key in (
+            ("packed", packed, "edited"),
+            ("plain", plain, "small"),
+            ("plain", plain, "inline"),
+        ):
             s3.copy_object(Bucket=bucket, Key=key + suffix, CopySource=f"{bucket}/{key}")
             bodies[key + suffix] = bodies[key]
 
@@ -115,12 +136,13 @@ def assert_every_loss_is_reported(fleet, account, buckets):
     for bucket, bodies in buckets.items():
         wait("the bucket", lambda bucket=bucket: account.s3.head_bucket(Bucket=bucket))
         for key, body in bodies.items():
-            assert read(account.s3, bucket, key) == ("NoSuchKey" if f"{bucket}/{key}: " in report else body), f"{bucket}/{key}: {report}"
+            assert read(account.s3, bucket, key) == ("NoSuchKey" if f"{bucket}/{key}: " in report else body), (
+                f"{bucket}/{key}: {report}"
+            )
 
 
 @steady
 def test_replicas_and_unsent_writes_have_only_their_own_bytes(fleet):
-    fleet.uses_cell_endpoint = False  # The clients must outlive the account's cell.
     account, vault = fleet.account("source"), fleet.account("vault")
     for owner, bucket in ((account, "src"), (account, "second"), (account, "own"), (vault, "foreign")):
         owner.bucket(bucket, versions=True)
@@ -128,7 +150,12 @@ def test_replicas_and_unsent_writes_have_only_their_own_bytes(fleet):
         enable(account, bucket)
     put(account, "src", {"private": BASE})
     account.replicate("second", "own")
-    allow = {"Effect": "Allow", "Principal": {"AWS": account.replicate("src", "foreign")}, "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::foreign/*"}
+    allow = {
+        "Effect": "Allow",
+        "Principal": {"AWS": account.replicate("src", "foreign")},
+        "Action": "s3:Replicate*",
+        "Resource": "arn:aws:s3:::foreign/*",
+    }
     vault.s3.put_bucket_policy(Bucket="foreign", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
     fleet.standby(account)
     bodies = EDITED | {"range": BASE[100:200]}

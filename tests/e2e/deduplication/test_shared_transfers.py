@@ -1,52 +1,21 @@
 """Shared data during moves, failovers, restores and repairs."""
 
-import random
 from pathlib import Path
 
 from support import dedup
 from support.fleet import DEADLINE_SECONDS, blueprint, moment, read, wait
-from storage.test_repair import damaged, repairs
+from support.objects import Objects, data, place
+from support.storage import damaged, repairs
 
 WAIT = ("--wait", DEADLINE_SECONDS)
 MIB = 1 << 20
 
 
-def data(seed, size):
-    return random.Random(seed).randbytes(size)
-
-
 def chunks(fleet, cell):
     """The number of chunks on each node; `None` for a node that does not answer."""
-    return [node["storage"] and node["storage"]["chunks"] for node in fleet.json("cell", "show", cell)["storage"]["nodes"]]
-
-
-class Objects:
-    """Writes objects, and remembers their bytes by path."""
-
-    def __init__(self, account):
-        self.account, self.bodies = account, {}
-
-    def put(self, path, body):
-        self.account.s3.put_object(**place(path), Body=body)
-        self.bodies[path] = body
-
-    def copy(self, source, path):
-        self.account.s3.copy_object(**place(path), CopySource=source)
-        self.bodies[path] = self.bodies[source]
-
-    def delete(self, *paths):
-        for path in paths:
-            self.account.s3.delete_object(**place(path))
-            del self.bodies[path]
-
-    def check(self):
-        for path, body in self.bodies.items():
-            bucket, key = path.split("/")
-            self.account.assert_holds(bucket, {key: body})
-
-
-def place(path):
-    return dict(zip(("Bucket", "Key"), path.split("/"), strict=True))
+    return [
+        node["storage"] and node["storage"]["chunks"] for node in fleet.json("cell", "show", cell)["storage"]["nodes"]
+    ]
 
 
 def fill(objects):
@@ -64,11 +33,13 @@ def fill(objects):
     objects.put("plain/single", data(2, 2 * MIB))
     upload = place("plain/parts") | {"UploadId": account.s3.create_multipart_upload(**place("plain/parts"))["UploadId"]}
     for number in (1, 2):
-        account.s3.upload_part_copy(**upload, PartNumber=number, CopySource="plain/large", CopySourceRange="bytes=5-1999999")
+        account.s3.upload_part_copy(
+            **upload, PartNumber=number, CopySource="plain/large", CopySourceRange="bytes=5-1999999"
+        )
     return upload
 
 
-@blueprint(grace_seconds=10, gets_per_second=100_000, extent_bytes=64 * MIB)
+@blueprint(gets_per_second=100_000)
 def test_sharing_survives_every_transfer_and_all_space_returns(fleet):
     account = fleet.account("tenant")
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)
@@ -107,7 +78,10 @@ def test_sharing_survives_every_transfer_and_all_space_returns(fleet):
     before = sizes()[0]
     fleet.purge(account)
     # A copy that still exists when the account returns is kept until it expires.
-    wait("the removal of the copies", lambda: not fleet.json("account", "moves")["copies"] and not fleet.json("account", "standby"))
+    wait(
+        "the removal of the copies",
+        lambda: not fleet.json("account", "moves")["copies"] and not fleet.json("account", "standby"),
+    )
     fleet.run("backup", "restore", account.id, *WAIT)
     objects.check()
     assert sizes()[0] == before
@@ -126,7 +100,6 @@ def test_sharing_survives_every_transfer_and_all_space_returns(fleet):
         wait(f"the space of {cell}", lambda cell=cell: chunks(fleet, cell) == [0, 0, 0])
 
 
-@blueprint(extent_bytes=64 * MIB)
 def test_damage_to_a_shared_blob_is_reported_and_repaired_without_its_first_owner(fleet):
     account = fleet.account("tenant")
     objects, home, other = Objects(account), account.cell(), account.other_cell()
@@ -138,7 +111,9 @@ def test_damage_to_a_shared_blob_is_reported_and_repaired_without_its_first_owne
         objects.copy("first/k", path)
     # This part needs only the second chunk, which stays intact.
     upload = account.s3.create_multipart_upload(**place("two/tail"))["UploadId"]
-    account.s3.upload_part_copy(**place("two/tail"), UploadId=upload, PartNumber=1, CopySource="first/k", CopySourceRange="bytes=530000-599999")
+    account.s3.upload_part_copy(
+        **place("two/tail"), UploadId=upload, PartNumber=1, CopySource="first/k", CopySourceRange="bytes=530000-599999"
+    )
     objects.delete("first/k")
     account.s3.delete_bucket(Bucket="first")
     fleet.backup_target()

@@ -23,7 +23,11 @@ def restore_without(fleet, cell, *source):
 
 
 def standby_states(fleet, account):
-    return {standby["cell"]: standby["state"] for standby in fleet.json("account", "standby") if standby["account_id"] == account.id}
+    return {
+        standby["cell"]: standby["state"]
+        for standby in fleet.json("account", "standby")
+        if standby["account_id"] == account.id
+    }
 
 
 def test_a_failover_after_an_older_directory_keeps_newer_buckets_and_moved_accounts(fleet):
@@ -53,7 +57,10 @@ def test_a_failover_after_an_older_directory_keeps_newer_buckets_and_moved_accou
     # The cell returns with a later epoch of the moved account than the copy of the directory had.
     fleet.nodes("start", "c2")
     wait("the end of the recovery", lambda: recovery(fleet)["whole"])
-    wait("the first cell to follow", lambda: all(standby_states(fleet, one) == {"c2": "following"} for one in (stayed, moved)))
+    wait(
+        "the first cell to follow",
+        lambda: all(standby_states(fleet, one) == {"c2": "following"} for one in (stayed, moved)),
+    )
     assert (moved.cell(), recovery(fleet)["conflicts"]) == ("c3", [])
     moved.assert_holds("moved", bodies | {"newest": b"newest"})
     fleet.run("account", "failover", stayed.id, "--yes")
@@ -88,7 +95,9 @@ def test_a_restore_from_cells_waits_for_a_stopped_cell_and_recovers_standbys_bac
     fleet.nodes("start", "c2")
     wait("the end of the recovery", lambda: recovery(fleet)["whole"])
     plain.assert_holds("plain", plain_bodies)
-    assert {cell["cell"]: cell["state"] for cell in fleet.json("cell", "list")} == dict.fromkeys(("c1", "c2", "c3"), "active")
+    assert {cell["cell"]: cell["state"] for cell in fleet.json("cell", "list")} == dict.fromkeys(
+        ("c1", "c2", "c3"), "active"
+    )
     backups = fleet.run("backup", "list", "--json").stdout
     assert fleet.backups in backups and other.id in backups, backups
     assert fleet.json("setting", "show", "cell.undo-days")["fleet"]["value"] == 7
@@ -109,7 +118,10 @@ def test_a_purged_account_stays_deleted_when_its_deposed_cell_returns(fleet):
     fleet.nodes("start", home)
     fleet.run("control-plane", "recover", "--from-cells", "--wait", DEADLINE_SECONDS)
     assert not fleet.has(account)
-    wait("the deposed cell to erase the account", lambda: fleet.json("account", "standby") == [] and fleet.objects(home) == 0)
+    wait(
+        "the deposed cell to erase the account",
+        lambda: fleet.json("account", "standby") == [] and fleet.objects(home) == 0,
+    )
     assert read(account.s3, "erased", "k") != b"secret"
 
 

@@ -5,8 +5,9 @@ import shutil
 from pathlib import Path
 
 from support.fleet import FAR, compliance, read, wait
+from support.tools import REPOSITORY
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "operators" / "disasters.md"
+PAGE = REPOSITORY / "docs" / "operators" / "disasters.md"
 ASK_FOR_CONFIRMATION = ("account failover", "cell write-off", "backup take-over")
 
 
@@ -118,7 +119,9 @@ def test_the_runbook_for_a_lost_fleet_rebuilds_it_from_the_backups(fleet):
     shutil.rmtree(fleet.data)
 
     new = fleet.another()
-    runbook = Runbook("Everything is lost", new, {"/var/backups/bulkhead/accounts": fleet.backups, "backup.key": fleet.backup_key})
+    runbook = Runbook(
+        "Everything is lost", new, {"/var/backups/bulkhead/accounts": fleet.backups, "backup.key": fleet.backup_key}
+    )
     runbook.step(1)
     stored = runbook.step(2)
     assert all(name in stored for name in accounts)

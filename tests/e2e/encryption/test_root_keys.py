@@ -81,8 +81,14 @@ def test_accounts_and_their_copies_survive_rotations_in_vault(fleet):
     key.with_name("root-keys.toml").write_text(f'[[key]]\nfile = "root-1.key"\n[[key]]\n{entry}\n')
     write_token(fleet, [first], vault.token)
     fleet.nodes("start", second)
-    wait("the change", lambda: [job.get("doing", "").startswith("changing to") for job in jobs(fleet, second)] == [True] * 3)
-    wait("the leader to find the key unusable", lambda: any("root_key_unusable" in job["progress"] for job in jobs(fleet, second)))
+    wait(
+        "the change",
+        lambda: [job.get("doing", "").startswith("changing to") for job in jobs(fleet, second)] == [True] * 3,
+    )
+    wait(
+        "the leader to find the key unusable",
+        lambda: any("root_key_unusable" in job["progress"] for job in jobs(fleet, second)),
+    )
     wait("health to report the earlier key", lambda: unusable(fleet, second))
     write_token(fleet, [second], vault.token)
     account.assert_holds("files", bodies)

@@ -6,13 +6,13 @@ import os
 import re
 import signal
 import subprocess
-import time
 from contextlib import closing
 from urllib.parse import urlsplit
 
-import boto3
 import botocore.config
-from support.fleet import NEAR, dev_options, read, wait
+from support.fleet import dev_options, read, wait
+from support.sessions import connect, keys_of
+from support.tools import require
 
 ZONE = "bulkhead.test"
 UNKNOWN = f"123456789012.{ZONE}"
@@ -23,7 +23,7 @@ class Resolver:
         self.server, self.port = fleet.addresses("dns-1")["dns"].split(":")
 
     def dig(self, *words):
-        command = ["dig", "-r", f"@{self.server}", "-p", self.port, "+timeout=30", "+tries=1", *words]
+        command = [require("dig"), "-r", f"@{self.server}", "-p", self.port, "+timeout=30", "+tries=1", *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def addresses(self, name):
@@ -47,8 +47,7 @@ def endpoints(fleet, cell, nodes=(1, 2, 3)):
 
 def client(account, endpoint, style, signature="s3v4"):
     config = botocore.config.Config(signature_version=signature, s3={"addressing_style": style})
-    session = boto3.Session(account.key["access_key_id"], account.key["secret_access_key"], region_name=NEAR)
-    return session.client("s3", endpoint_url=endpoint, config=config)
+    return connect(endpoint, keys_of(account), config=config)
 
 
 def send(address, method, url, body=b"", headers=None):
@@ -163,14 +162,12 @@ def check_failed_node(fleet, dns, name, cell):
     pid, everyone, others = process(fleet, f"{cell}-3")["pid"], endpoints(fleet, cell), endpoints(fleet, cell, (1, 2))
     for fault in (signal.SIGSTOP, signal.SIGKILL):
         dns.expect(name, everyone)
-        began = time.monotonic()
         os.kill(pid, fault)
         try:
             dns.expect(name, others)
         finally:
             if fault == signal.SIGSTOP:
                 os.kill(pid, signal.SIGCONT)
-        print(f"the node left the answers {time.monotonic() - began:.1f} s after {fault.name}")
 
 
 @dev_options("--dns", "--mutual-tls")

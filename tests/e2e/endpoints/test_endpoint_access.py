@@ -5,15 +5,17 @@ import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from pathlib import Path
 
-from support.cell_endpoints import Node, exchange, keys_of, tenants
+from support.cell_endpoints import Node, exchange
+from support.errors import DENIED, OK, outcome
 from support.fleet import dev_options, read, wait
-from access.test_condition_keys import DENIED, OK, allow, deny, outcome, policy
+from support.policies import allow, deny_if, policy
+from support.sessions import keys_of, tenants
+from support.tools import REPOSITORY
 
 OFFICE, STRANGER, PROXY = "127.0.0.7", "127.0.0.8", "127.0.0.9"
 FORWARDED = {"X-Forwarded-For": OFFICE, "X-Forwarded-Proto": "https"}
-HEADER_NAMES = Path(__file__).resolve().parents[3] / "crates/model/src/headers.rs"
+HEADER_NAMES = REPOSITORY / "crates/model/src/headers.rs"
 
 
 def forged(account):
@@ -45,7 +47,7 @@ def conditions(node, owner, bucket):
     statements = []
     for key, condition in rules.items():
         owner.s3.put_object(Bucket=bucket, Key=key)
-        statements.append(deny("s3:GetObject", condition, f"arn:aws:s3:::{bucket}/{key}", Principal="*"))
+        statements.append(deny_if("s3:GetObject", condition, f"arn:aws:s3:::{bucket}/{key}", Principal="*"))
     owner.s3.put_bucket_policy(Bucket=bucket, Policy=policy(*statements))
 
     def statuses(headers, **how):

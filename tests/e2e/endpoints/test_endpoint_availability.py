@@ -5,9 +5,11 @@ import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from support.cell_endpoints import Node, keys_of, tenants
+from support.cell_endpoints import Node
+from support.errors import DENIED, outcome
 from support.fleet import read, wait
-from access.test_condition_keys import DENIED, allow, assume, outcome, policy, role
+from support.policies import allow, policy
+from support.sessions import assume, keys_of, role, tenants
 
 
 def overwrite(clients, key, size, versions, done):
@@ -98,11 +100,10 @@ def use_every_service(node, account, identities, arn):
 
 def test_an_endpoint_serves_its_accounts_without_routers_and_control_plane(fleet):
     near, far = tenants(fleet)
-    near.iam = near.client("iam")
     near.iam.create_user(UserName="app")
     near.iam.put_user_policy(UserName="app", PolicyName="all", PolicyDocument=policy(allow()))
     user, arn = near.iam.create_access_key(UserName="app")["AccessKey"], role(near)
-    identities = [user, assume(near.client("sts"), arn)]
+    identities = [user, assume(near.sts, arn)]
     running, restarted = (Node(fleet, near.cell(), number) for number in (1, 2))
     restarted.wait_until_serving(far)
     fleet.run("node", "kill", "router-1")

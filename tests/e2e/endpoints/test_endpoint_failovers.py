@@ -5,48 +5,20 @@ import os
 import signal
 import subprocess
 
-import boto3
-import botocore.config
 from botocore.exceptions import ClientError
-from support.fleet import DEADLINE_SECONDS, NEAR, code, read, wait
+from support.cell_endpoints import account_in_c1, assert_value, clients, processes
+from support.fleet import DEADLINE_SECONDS, code, read, wait
 
 UNAVAILABLE = "ServiceUnavailable"
-
-
-def processes(fleet, prefix):
-    return [process for process in fleet.json("node", "list") if process["name"].startswith(prefix)]
 
 
 def router(fleet, verb):
     fleet.run("node", verb, processes(fleet, "router")[0]["name"])
 
 
-def clients(account, cell):
-    """One client without retries for the endpoint of each node."""
-    config = botocore.config.Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"})
-    session = boto3.Session(account.key["access_key_id"], account.key["secret_access_key"], region_name=NEAR)
-    addresses = [node["addresses"]["endpoint"] for node in processes(account.fleet, f"{cell}-")]
-    assert len(addresses) == 3, addresses
-    return [session.client("s3", endpoint_url=f"http://{address}", config=config) for address in addresses]
-
-
-def account_in_c1(fleet, name):
-    """Creates an account with a bucket of the same name. Returns the account and its clients for c1."""
-    account = fleet.account(name)
-    assert account.cell() == "c1"
-    account.bucket(name)
-    account.s3.put_object(Bucket=name, Key="k", Body=b"old")
-    return account, clients(account, "c1")
-
-
 def await_value(nodes, bucket, value):
     for s3 in nodes:
         wait(f"{s3.meta.endpoint_url} to return {value}", lambda s3=s3: read(s3, bucket, "k") == value)
-
-
-def assert_value(nodes, bucket, value):
-    found = [read(s3, bucket, "k") for s3 in nodes]
-    assert found == [value] * len(nodes), found
 
 
 def assert_unavailable(nodes, bucket):

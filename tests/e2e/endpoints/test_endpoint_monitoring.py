@@ -9,11 +9,12 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from support.cell_endpoints import Node, keys_of, tenants
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from support.cell_endpoints import Node
 from support.fleet import dev_options, read, wait
+from support.sessions import keys_of, tenants
 
 CLIENT = "127.0.0.7"
 

@@ -4,12 +4,12 @@ import os
 import signal
 from pathlib import Path
 
-import boto3
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from support.console_client import Console, sessions_in
 from support.fleet import NEAR, wait
+from support.sessions import connect, keys_of
 
 IDENTITY_CALL = "Action=GetCallerIdentity&Version=2011-06-15"
 
@@ -39,9 +39,8 @@ def assert_served(fleet, account, scheme="http", **options):
     urls = configured(fleet, account, scheme)
     assert len(urls) == 3 and len({url.split(":")[2] for url in urls}) == 1, urls
     wait("all endpoints", lambda: shown(fleet, account.id) == urls)
-    session = boto3.Session(account.key["access_key_id"], account.key["secret_access_key"], region_name=NEAR)
     for url in urls:
-        session.client("s3", endpoint_url=url, **options).list_buckets()
+        connect(url, keys_of(account), **options).list_buckets()
 
 
 def tenant_lookup(fleet, _):

@@ -8,8 +8,8 @@ import tomllib
 import urllib.request
 from pathlib import Path
 
+from support.cell_endpoints import account_in_c1, assert_value, processes
 from support.fleet import wait
-from endpoints.test_endpoint_failovers import account_in_c1, assert_value, processes
 
 
 def test_a_node_survives_a_broken_endpoint_and_withdraws_it_before_stopping(fleet):

@@ -11,9 +11,12 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from support.fleet import DEADLINE_SECONDS, NEAR, read, wait
+import pytest
+from support.fleet import NEAR, read, wait
+from support.tools import CLIENTS, require, run_tool
 
-INSTALLED = Path.home() / ".cache/bulkhead/clients"
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+
 SOURCES = Path(__file__).resolve().parent / "clients"
 
 
@@ -25,8 +28,10 @@ class Tenant:
         self.s3, self.sqs = self.account.s3, self.account.client("sqs")
         shutil.copytree(SOURCES, self.home)
         key, secret, host = self.account.key["access_key_id"], self.account.key["secret_access_key"], fleet.s3_address
-        self.env = {f"AWS_ENDPOINT_URL{service}": f"http://{host}" for service in ("", "_S3", "_SQS", "_SNS", "_STS", "_IAM")} | {
-            "PATH": f"{INSTALLED}/bin:{os.environ['PATH']}",
+        self.env = {
+            f"AWS_ENDPOINT_URL{service}": f"http://{host}" for service in ("", "_S3", "_SQS", "_SNS", "_STS", "_IAM")
+        } | {
+            "PATH": os.environ["PATH"],
             "HOME": str(self.home),
             "LANG": "C.UTF-8",
             "AWS_ACCESS_KEY_ID": key,
@@ -36,22 +41,30 @@ class Tenant:
             "AWS_EC2_METADATA_DISABLED": "true",
             "CHECKPOINT_DISABLE": "1",
             "MC_HOST_fleet": f"http://{key}:{secret}@{host}",
-            "NODE_PATH": f"{INSTALLED}/sqs-consumer/node_modules",
+            "NODE_PATH": f"{CLIENTS}/sqs-consumer/node_modules",
             "BUCKET": name,
         }
 
-    def run(self, *command, fails=False):
+    def run(self, program, *arguments, fails=False):
         """Returns a program's output, or its error output if the program is expected to fail."""
-        streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
-        done = subprocess.run(command, check=False, cwd=self.home, env=self.env, timeout=2 * DEADLINE_SECONDS, **streams)
-        assert bool(done.returncode) == fails, f"{command} exited with {done.returncode}:\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
+        done = run_tool(program, *arguments, home=self.home, cwd=self.home, env=self.env, check=not fails)
+        assert bool(done.returncode) == fails, done.stdout
         return done.stderr if fails else done.stdout
 
     @contextmanager
     def background(self, *command):
         """Yields a process, and a function that returns its complete lines of output or fails if the process has exited."""
+        require(command[0])
         with tempfile.NamedTemporaryFile(dir=self.home) as log:
-            process = subprocess.Popen(command, cwd=self.home, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            process = subprocess.Popen(
+                command,
+                cwd=self.home,
+                env=self.env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
 
             def lines():
                 assert process.poll() is None, f"{command} exited"
@@ -78,14 +91,18 @@ class Tenant:
 
 
 def object_keys(messages):
-    return [record["s3"]["object"]["key"] for message in messages for record in json.loads(message["Body"]).get("Records", [])]
+    return [
+        record["s3"]["object"]["key"]
+        for message in messages
+        for record in json.loads(message["Body"]).get("Records", [])
+    ]
 
 
 def test_terraform_manages_queues_topics_and_notifications(fleet):
-    tenant = Tenant(fleet, "terraform")
+    tenant = Tenant(fleet, "sqs-terraform")
     tenant.env["TF_CLI_ARGS"] = "-no-color -input=false"
     terraform = partial(tenant.run, "terraform")
-    terraform("init", f"-plugin-dir={(INSTALLED / 'terraform-plugins').resolve()}")
+    terraform("init", f"-plugin-dir={(CLIENTS / 'terraform-plugins').resolve()}")
     terraform("apply", "-auto-approve")
     terraform("plan", "-detailed-exitcode")
 
@@ -96,31 +113,54 @@ def test_terraform_manages_queues_topics_and_notifications(fleet):
 
     terraform("destroy", "-auto-approve")
     sns = tenant.account.client("sns")
-    left = [tenant.sqs.list_queues().get("QueueUrls"), sns.list_topics()["Topics"], sns.list_subscriptions()["Subscriptions"]]
+    left = [
+        tenant.sqs.list_queues().get("QueueUrls"),
+        sns.list_topics()["Topics"],
+        sns.list_subscriptions()["Subscriptions"],
+    ]
     assert not any(left), left
 
 
-def check_aws_cli(tenant, program):
+@pytest.mark.parametrize(("protocol", "installation"), [("json", "awscli"), ("query", "sqs-query")])
+def test_aws_cli_uses_queues_topics_and_notifications(fleet, protocol, installation):
+    tenant = Tenant(fleet, f"sqs-cli-{protocol}")
+    tenant.account.bucket(tenant.name)
     # Version 1 ignores the endpoint variables in `aws sqs`, and would call Amazon.
-    run = partial(tenant.run, program, "--endpoint-url", tenant.env["AWS_ENDPOINT_URL"])
+    run = partial(tenant.run, CLIENTS / installation / "bin/aws", "--endpoint-url", tenant.env["AWS_ENDPOINT_URL"])
 
     def aws(words, *more):
         return json.loads(run(*words.split(), *more) or "{}")
 
-    statement = {"Effect": "Allow", "Principal": {"Service": ["s3.amazonaws.com", "sns.amazonaws.com"]}, "Action": "sqs:SendMessage", "Resource": "*"}
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"Service": ["s3.amazonaws.com", "sns.amazonaws.com"]},
+        "Action": "sqs:SendMessage",
+        "Resource": "*",
+    }
     attributes = {"Policy": json.dumps({"Version": "2012-10-17", "Statement": [statement]}), "VisibilityTimeout": "600"}
-    queue = "--queue-url " + aws("sqs create-queue --queue-name work --tags team=video --attributes", json.dumps(attributes))["QueueUrl"]
+    queue = (
+        "--queue-url "
+        + aws("sqs create-queue --queue-name work --tags team=video --attributes", json.dumps(attributes))["QueueUrl"]
+    )
     assert aws(f"sqs list-queue-tags {queue}") == {"Tags": {"team": "video"}}
     arn = aws(f"sqs get-queue-attributes {queue} --attribute-names All")["Attributes"]["QueueArn"]
     topic = "--topic-arn " + aws("sns create-topic --name news")["TopicArn"]
     aws(f"sns subscribe {topic} --protocol sqs --notification-endpoint {arn}")
     rules = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
-    aws(f"s3api put-bucket-notification-configuration --bucket {tenant.name} --notification-configuration", json.dumps(rules))
+    aws(
+        f"s3api put-bucket-notification-configuration --bucket {tenant.name} --notification-configuration",
+        json.dumps(rules),
+    )
 
     text, city = '<a> & "ø"+', {"city": {"DataType": "String", "StringValue": "Tromsø"}}
     aws(f"s3api put-object --bucket {tenant.name} --key", "a b")
     aws(f"sns publish {topic} --message", text)
-    aws(f"sqs send-message {queue} --message-body", f'{{"sent":\r\n{json.dumps(text)}}}', "--message-attributes", json.dumps(city))
+    aws(
+        f"sqs send-message {queue} --message-body",
+        f'{{"sent":\r\n{json.dumps(text)}}}',
+        "--message-attributes",
+        json.dumps(city),
+    )
     messages = aws(f"sqs receive-message {queue} --max-number-of-messages 10 --message-attribute-names All")["Messages"]
     assert len(messages) == 4 and object_keys(messages) == ["a+b"], messages
     fields = {name: value for message in messages for name, value in json.loads(message["Body"]).items()}
@@ -135,26 +175,28 @@ def check_aws_cli(tenant, program):
     assert "(AWS.SimpleQueueService.NonExistentQueue)" in error, error
 
 
-def check_celery(tenant, python):
+@pytest.mark.parametrize(("protocol", "installation"), [("json", "celery"), ("query", "sqs-query")])
+def test_celery_runs_every_task(fleet, protocol, installation):
+    tenant = Tenant(fleet, f"celery-{protocol}")
+    tenant.account.bucket(tenant.name)
+    python = CLIENTS / installation / "bin/python"
+
     tenant.run(python, "tasks.py")
-    with tenant.background(python, "-m", "celery", "--app=tasks", "worker", "--concurrency=1", "--prefetch-multiplier=20") as (_, lines):
+    with tenant.background(
+        python, "-m", "celery", "--app=tasks", "worker", "--concurrency=1", "--prefetch-multiplier=20"
+    ) as (_, lines):
         wait("the worker to acknowledge every task", lambda: lines() and tenant.messages("celery") == 0)
-    results = {item["Key"]: read(tenant.s3, tenant.name, item["Key"]) for item in tenant.s3.list_objects_v2(Bucket=tenant.name)["Contents"]}
+    results = {
+        item["Key"]: read(tenant.s3, tenant.name, item["Key"])
+        for item in tenant.s3.list_objects_v2(Bucket=tenant.name)["Contents"]
+    }
     assert results == {str(n): str(n**2).encode() for n in range(12)}, results
 
 
-def test_aws_cli_and_celery_use_both_sqs_protocols(fleet):
-    for protocol, aws, celery in (("json", "awscli", "celery"), ("query", "sqs-query", "sqs-query")):
-        tenant = Tenant(fleet, protocol)
-        tenant.account.bucket(tenant.name)
-        check_celery(tenant, INSTALLED / celery / "bin/python")
-        check_aws_cli(tenant, INSTALLED / aws / "bin/aws")
-
-
 def test_sqs_consumer_retries_extends_and_deletes(fleet):
-    tenant = Tenant(fleet, "javascript")
+    tenant = Tenant(fleet, "sqs-consumer")
     url = tenant.sqs.create_queue(QueueName="work", Attributes={"VisibilityTimeout": "600"})["QueueUrl"]
-    assert tenant.run(INSTALLED / "nodejs/bin/node", "consumer.js", url) == "consumed\n"
+    assert tenant.run(CLIENTS / "nodejs/bin/node", "consumer.js", url) == "consumed\n"
     assert tenant.messages("work") == 0
 
 
@@ -165,12 +207,17 @@ def test_mc_watch_misses_nothing_while_it_is_stopped(fleet):
     def put(key):
         return tenant.s3.put_object(Bucket="watched", Key=key, Body=b"video")
 
-    with tenant.background(INSTALLED / "minio-client/bin/mc", "--json", "watch", "--suffix=.mp4", "fleet/watched") as (mc, lines):
+    with tenant.background(CLIENTS / "minio-client/bin/mc", "--json", "watch", "--suffix=.mp4", "fleet/watched") as (
+        mc,
+        lines,
+    ):
 
         def events():
             reports = [json.loads(line) for line in lines()]
             assert all(report["status"] == "success" for report in reports)
-            return [(report["events"]["type"], report["events"]["path"].partition("/watched/")[2]) for report in reports]
+            return [
+                (report["events"]["type"], report["events"]["path"].partition("/watched/")[2]) for report in reports
+            ]
 
         # mc does not report that it has connected.
         wait("the first event", lambda: put("probe.mp4") and events())

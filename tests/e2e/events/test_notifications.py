@@ -6,14 +6,19 @@ import re
 import time
 from urllib.parse import quote
 
+import pytest
 import urllib3
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from botocore.exceptions import ClientError
-from support.fleet import DEADLINE_SECONDS, NEAR, Account, code, compliance, wait
+from support.errors import error
+from support.fleet import DEADLINE_SECONDS, NEAR, compliance, wait
+from support.identities import create_user
 
-BUCKET = "events"
+pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
+
+BUCKET = "notified"
+STREAMED = "streamed"
 CREATED = "s3:ObjectCreated:*"
 ALL = [
     CREATED,
@@ -25,38 +30,9 @@ ALL = [
 ]
 
 
-def refusal(call, *arguments, **named):
-    try:
-        call(*arguments, **named)
-    except ClientError as error:
-        return code(error)
-    return None
-
-
 def allow(action, **more):
     return json.dumps(
-        {
-            "Version": "2012-10-17",
-            "Statement": [
-                {"Effect": "Allow", "Action": action, "Resource": "*", **more}
-            ],
-        }
-    )
-
-
-def user(account, name):
-    """A user who may use S3 and nothing else."""
-    iam = account.client("iam")
-    iam.create_user(UserName=name)
-    iam.put_user_policy(UserName=name, PolicyName="s3", PolicyDocument=allow("s3:*"))
-    key = iam.create_access_key(UserName=name)["AccessKey"]
-    return Account(
-        account.fleet,
-        {
-            "account_id": account.id,
-            "access_key_id": key["AccessKeyId"],
-            "secret_access_key": key["SecretAccessKey"],
-        },
+        {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": action, "Resource": "*", **more}]}
     )
 
 
@@ -67,20 +43,15 @@ class Queue:
             Principal={"Service": "s3.amazonaws.com"},
             Condition={"ArnEquals": {"aws:SourceArn": f"arn:aws:s3:::{source}"}},
         )
-        self.sqs, self.arn = (
-            account.client("sqs"),
-            f"arn:aws:sqs:{NEAR}:{account.id}:{name}",
-        )
-        self.url = self.sqs.create_queue(
-            QueueName=name, Attributes={"Policy": policy, "VisibilityTimeout": "3600"}
-        )["QueueUrl"]
+        self.sqs, self.arn = (account.client("sqs"), f"arn:aws:sqs:{NEAR}:{account.id}:{name}")
+        self.url = self.sqs.create_queue(QueueName=name, Attributes={"Policy": policy, "VisibilityTimeout": "3600"})[
+            "QueueUrl"
+        ]
 
     def drain(self):
         """Does not wait: an event is stored before its request is acknowledged."""
         bodies = []
-        while messages := self.sqs.receive_message(
-            QueueUrl=self.url, MaxNumberOfMessages=10
-        ).get("Messages"):
+        while messages := self.sqs.receive_message(QueueUrl=self.url, MaxNumberOfMessages=10).get("Messages"):
             bodies += [json.loads(message["Body"]) for message in messages]
         return bodies
 
@@ -90,17 +61,13 @@ class Queue:
 
 def rule(arn, events=(CREATED,), **filters):
     rules = [{"Name": name, "Value": value} for name, value in filters.items()]
-    return {"QueueArn": arn, "Events": list(events)} | (
-        {"Filter": {"Key": {"FilterRules": rules}}} if rules else {}
-    )
+    return {"QueueArn": arn, "Events": list(events)} | ({"Filter": {"Key": {"FilterRules": rules}}} if rules else {})
 
 
 def configure(account, *rules, skip=False, **more):
     configuration = {"QueueConfigurations": list(rules), **more}
     account.s3.put_bucket_notification_configuration(
-        Bucket=BUCKET,
-        NotificationConfiguration=configuration,
-        SkipDestinationValidation=skip,
+        Bucket=BUCKET, NotificationConfiguration=configuration, SkipDestinationValidation=skip
     )
 
 
@@ -108,10 +75,7 @@ def check_validation(account, queue):
     closed = Queue(account, "closed", source="another")
     removals = rule(queue.arn, ["s3:ObjectRemoved:*"])
     for rules in (
-        [
-            rule(queue.arn, Prefix="a"),
-            rule(queue.arn, ["s3:ObjectCreated:Put"], Prefix="ab", Suffix="c"),
-        ],
+        [rule(queue.arn, Prefix="a"), rule(queue.arn, ["s3:ObjectCreated:Put"], Prefix="ab", Suffix="c")],
         [rule(queue.arn) | {"Id": "same"}, removals | {"Id": "same"}],
         [rule(queue.arn, ["s3:ObjectEaten:*"])],
         [rule(queue.arn, Infix="a")],
@@ -123,39 +87,22 @@ def check_validation(account, queue):
         [removals, rule(queue.arn + "-missing")],
         [removals, rule(closed.arn)],
     ):
-        assert refusal(configure, account, *rules) == "InvalidArgument", rules
+        assert error(configure, account, *rules) == "InvalidArgument", rules
+    assert error(configure, account, rule(queue.arn.replace(account.id, "123456789012"))) == "AccessDenied"
+    assert error(configure, account, EventBridgeConfiguration={}) == "NotImplemented"
     assert (
-        refusal(configure, account, rule(queue.arn.replace(account.id, "123456789012")))
-        == "AccessDenied"
+        error(configure, create_user(account, "limited", allow("s3:*")), rule(closed.arn), skip=True) == "AccessDenied"
     )
-    assert refusal(configure, account, EventBridgeConfiguration={}) == "NotImplemented"
-    assert (
-        refusal(configure, user(account, "limited"), rule(closed.arn), skip=True)
-        == "AccessDenied"
-    )
-    assert (
-        "QueueConfigurations"
-        not in account.s3.get_bucket_notification_configuration(Bucket=BUCKET)
-    )
+    assert "QueueConfigurations" not in account.s3.get_bucket_notification_configuration(Bucket=BUCKET)
     configure(account, rule(closed.arn), skip=True)
     assert queue.drain() == closed.drain() == []
 
 
 def check_filters_and_format(account, queue):
-    rules = [
-        rule(queue.arn, Prefix="in/a+b%3D", Suffix=suffix) | {"Id": suffix}
-        for suffix in (".mp4", ".mov")
-    ]
+    rules = [rule(queue.arn, Prefix="in/a+b%3D", Suffix=suffix) | {"Id": suffix} for suffix in (".mp4", ".mov")]
     configure(account, *rules)
-    assert (
-        account.s3.get_bucket_notification_configuration(Bucket=BUCKET)[
-            "QueueConfigurations"
-        ]
-        == rules
-    )
-    assert [(test["Event"], test["Bucket"]) for test in queue.drain()] == [
-        ("s3:TestEvent", BUCKET)
-    ]
+    assert account.s3.get_bucket_notification_configuration(Bucket=BUCKET)["QueueConfigurations"] == rules
+    assert [(test["Event"], test["Bucket"]) for test in queue.drain()] == [("s3:TestEvent", BUCKET)]
     for key in ("out/a b=.mp4", "in/a b=.txt", "in/a b=+é.mp4"):
         put = account.s3.put_object(Bucket=BUCKET, Key=key, Body=b"video")
     [record] = queue.records()
@@ -168,18 +115,11 @@ def check_filters_and_format(account, queue):
         "eventName": "ObjectCreated:Put",
         "userIdentity": {"principalId": f"AWS:{account.id}"},
         "requestParameters": {"sourceIPAddress": "127.0.0.1"},
-        "responseElements": {
-            "x-amz-request-id": put["ResponseMetadata"]["RequestId"],
-            "x-amz-id-2": "bulkhead",
-        },
+        "responseElements": {"x-amz-request-id": put["ResponseMetadata"]["RequestId"], "x-amz-id-2": "bulkhead"},
         "s3": {
             "s3SchemaVersion": "1.0",
             "configurationId": ".mp4",
-            "bucket": {
-                "name": BUCKET,
-                "ownerIdentity": {"principalId": account.id},
-                "arn": f"arn:aws:s3:::{BUCKET}",
-            },
+            "bucket": {"name": BUCKET, "ownerIdentity": {"principalId": account.id}, "arn": f"arn:aws:s3:::{BUCKET}"},
             "object": {
                 "key": "in/a+b%3D%2B%C3%A9.mp4",
                 "size": 5,
@@ -201,65 +141,36 @@ def check_event_types(account, queue):
 
     configure(account, rule(queue.arn, ALL), skip=True)
     first = has(s3.put_object(**at, Body=b"1"), "ObjectCreated:Put")["VersionId"]
-    assert has(refusal(s3.put_object, **at, IfNoneMatch="*")) == "PreconditionFailed"
+    assert has(error(s3.put_object, **at, IfNoneMatch="*")) == "PreconditionFailed"
     form = s3.generate_presigned_post(BUCKET, "k")
-    has(
-        urllib3.request(
-            "POST", form["url"], fields=form["fields"] | {"file": ("k", b"2")}
-        ),
-        "ObjectCreated:Post",
-    )
-    has(
-        s3.copy_object(**at, CopySource=at | {"VersionId": first}), "ObjectCreated:Copy"
-    )
-    done, aborted = (
-        at | {"UploadId": s3.create_multipart_upload(**at)["UploadId"]}
-        for _ in range(2)
-    )
-    has(
-        s3.upload_part_copy(**aborted, PartNumber=1, CopySource=at),
-        "MultipartUpload:PartCopied",
-    )
+    has(urllib3.request("POST", form["url"], fields=form["fields"] | {"file": ("k", b"2")}), "ObjectCreated:Post")
+    has(s3.copy_object(**at, CopySource=at | {"VersionId": first}), "ObjectCreated:Copy")
+    done, aborted = (at | {"UploadId": s3.create_multipart_upload(**at)["UploadId"]} for _ in range(2))
+    has(s3.upload_part_copy(**aborted, PartNumber=1, CopySource=at), "MultipartUpload:PartCopied")
     has(s3.abort_multipart_upload(**aborted), "MultipartUpload:Aborted")
     parts = [
         {
             "PartNumber": 1,
-            "ETag": has(
-                s3.upload_part(**done, PartNumber=1, Body=b"3"),
-                "MultipartUpload:PartUploaded",
-            )["ETag"],
+            "ETag": has(s3.upload_part(**done, PartNumber=1, Body=b"3"), "MultipartUpload:PartUploaded")["ETag"],
         }
     ]
     locked = has(
-        s3.complete_multipart_upload(**done, MultipartUpload={"Parts": parts}),
-        "ObjectCreated:CompleteMultipartUpload",
+        s3.complete_multipart_upload(**done, MultipartUpload={"Parts": parts}), "ObjectCreated:CompleteMultipartUpload"
     )["VersionId"]
-    has(
-        s3.put_object_tagging(**at, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}),
-        "ObjectTagging:Put",
-    )
+    has(s3.put_object_tagging(**at, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}), "ObjectTagging:Put")
     has(s3.delete_object_tagging(**at), "ObjectTagging:Delete")
     has(s3.delete_object_tagging(**at))
     s3.put_bucket_ownership_controls(
-        Bucket=BUCKET,
-        OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]},
+        Bucket=BUCKET, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
     )
     s3.delete_public_access_block(Bucket=BUCKET)
     has(s3.put_object_acl(**at, ACL="public-read"), "ObjectAcl:Put")
-    retention = {
-        "Mode": "COMPLIANCE",
-        "RetainUntilDate": compliance()["ObjectLockRetainUntilDate"],
-    }
+    retention = {"Mode": "COMPLIANCE", "RetainUntilDate": compliance()["ObjectLockRetainUntilDate"]}
     has(s3.put_object_retention(**at, Retention=retention), "ObjectRetention:Put")
     has(account.fleet.run("account", "move", account.id, "--to", account.other_cell()))
     has(s3.delete_object(**at), "ObjectRemoved:DeleteMarkerCreated")
-    versions = [
-        {"Key": "k", "VersionId": version} for version in (locked, first, first)
-    ]
-    has(
-        s3.delete_objects(Bucket=BUCKET, Delete={"Objects": versions}),
-        "ObjectRemoved:Delete",
-    )
+    versions = [{"Key": "k", "VersionId": version} for version in (locked, first, first)]
+    has(s3.delete_objects(Bucket=BUCKET, Delete={"Objects": versions}), "ObjectRemoved:Delete")
     assert sequencers == sorted(set(sequencers))
     configure(account)
     has(s3.put_object(**at))
@@ -270,59 +181,36 @@ def check_topic(account, queue):
     topic = sns.create_topic(Name="topic")["TopicArn"]
     configure(account, TopicConfigurations=[{"TopicArn": topic, "Events": [CREATED]}])
     queue.sqs.set_queue_attributes(
-        QueueUrl=queue.url,
-        Attributes={
-            "Policy": allow(
-                "sqs:SendMessage", Principal={"Service": "sns.amazonaws.com"}
-            )
-        },
+        QueueUrl=queue.url, Attributes={"Policy": allow("sqs:SendMessage", Principal={"Service": "sns.amazonaws.com"})}
     )
     sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)
     account.s3.put_object(Bucket=BUCKET, Key="published")
     [envelope] = queue.drain()
-    assert (
-        json.loads(envelope["Message"])["Records"][0]["s3"]["object"]["key"]
-        == "published"
-    )
+    assert json.loads(envelope["Message"])["Records"][0]["s3"]["object"]["key"] == "published"
 
 
-def test_notifications_are_validated_and_report_every_change(fleet):
-    account = fleet.account("events")
+def test_notifications_are_validated_and_report_every_change(account):
     account.bucket(BUCKET, lock=True)
     configure(account)
     queue = Queue(account, "work")
-    for check in (
-        check_validation,
-        check_filters_and_format,
-        check_event_types,
-        check_topic,
-    ):
+    for check in (check_validation, check_filters_and_format, check_event_types, check_topic):
         check(account, queue)
 
 
 class Stream:
     """The request of `mc watch`."""
 
-    def __init__(
-        self,
-        account,
-        events=(CREATED, "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"),
-        prefix="",
-    ):
+    def __init__(self, account, events=(CREATED, "s3:ObjectRemoved:*", "s3:ObjectAccessed:*"), prefix=""):
         path = (
-            f"/{BUCKET}/?"
+            f"/{STREAMED}/?"
             + "".join(f"events={quote(event)}&" for event in events)
             + f"ping=1&prefix={prefix}&suffix="
         )
         request = AWSRequest("GET", f"http://{account.fleet.s3_address}{path}")
-        S3SigV4Auth(
-            Credentials(account.key["access_key_id"], account.key["secret_access_key"]),
-            "s3",
-            NEAR,
-        ).add_auth(request)
-        self.connection = http.client.HTTPConnection(
-            account.fleet.s3_address, timeout=DEADLINE_SECONDS
+        S3SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "s3", NEAR).add_auth(
+            request
         )
+        self.connection = http.client.HTTPConnection(account.fleet.s3_address, timeout=DEADLINE_SECONDS)
         self.connection.request("GET", path, headers=dict(request.headers))
         self.response = self.connection.getresponse()
         self.status, self.body = self.response.status, b""
@@ -332,9 +220,7 @@ class Stream:
         deadline = time.monotonic() + DEADLINE_SECONDS
         while b"\n" not in self.body:
             more = self.response.read1()
-            assert more and time.monotonic() < deadline, (
-                f"the stream has no further line after {self.body}"
-            )
+            assert more and time.monotonic() < deadline, f"the stream has no further line after {self.body}"
             self.body = (self.body + more).replace(b'{"Records":[]}\n', b"")
         line, self.body = self.body.split(b"\n", 1)
         return line.decode()
@@ -345,44 +231,33 @@ class Stream:
 
     def assert_ends(self, reason):
         line = self.line()
-        assert line.startswith("The stream of events has ended.") and reason in line, (
-            line
-        )
+        assert line.startswith("The stream of events has ended.") and reason in line, line
         assert self.response.read() == b""
 
 
-def test_notifications_reach_a_slow_listener_or_its_stream_fails(fleet):
-    account = fleet.account("events")
-    account.bucket(BUCKET, versions=True)
+def test_notifications_reach_a_slow_listener_or_its_stream_fails(fleet, account):
+    account.bucket(STREAMED, versions=True)
     s3, iam, slow = account.s3, account.client("iam"), Stream(account, prefix="k")
     assert slow.status == 200, slow.response.read()
-    assert [
-        Stream(account, [event]).status for event in ("s3:ObjectAccessed:*", "nonsense")
-    ] == [501, 400]
+    assert [Stream(account, [event]).status for event in ("s3:ObjectAccessed:*", "nonsense")] == [501, 400]
     assert "QueueUrls" not in account.client("sqs").list_queues()
 
     # Five megabytes of events, which the listener reads only afterwards.
     keys = [f"k {n:01000}" for n in range(1000)]
-    s3.put_object(Bucket=BUCKET, Key="other")
+    s3.put_object(Bucket=STREAMED, Key="other")
     for _ in range(3):
-        s3.delete_objects(
-            Bucket=BUCKET,
-            Delete={"Objects": [{"Key": key} for key in keys], "Quiet": True},
-        )
+        s3.delete_objects(Bucket=STREAMED, Delete={"Objects": [{"Key": key} for key in keys], "Quiet": True})
     for key in keys * 3:
         assert slow.event() == ("s3:ObjectRemoved:DeleteMarkerCreated", key)
 
-    stranger = fleet.account("stranger")
+    stranger = fleet.account("stream-stranger")
     s3.put_bucket_policy(
-        Bucket=BUCKET,
-        Policy=allow(
-            "s3:*", Principal={"AWS": stranger.id}, Resource=f"arn:aws:s3:::{BUCKET}"
-        ),
+        Bucket=STREAMED, Policy=allow("s3:*", Principal={"AWS": stranger.id}, Resource=f"arn:aws:s3:::{STREAMED}")
     )
     assert Stream(stranger).status == 403
-    users = [user(account, name) for name in ("denied", "deleted")]
+    users = [create_user(account, name, allow("s3:*")) for name in ("denied", "deleted")]
     denied, deleted = map(Stream, users)
-    iam.delete_user_policy(UserName="denied", PolicyName="s3")
+    iam.delete_user_policy(UserName="denied", PolicyName="own")
     iam.delete_access_key(UserName="deleted", AccessKeyId=users[1].key["access_key_id"])
     denied.assert_ends("AccessDenied")
     deleted.assert_ends("InvalidAccessKeyId")
@@ -400,18 +275,12 @@ def test_notifications_reach_a_slow_listener_or_its_stream_fails(fleet):
     fleet.run("account", "move", account.id, "--to", account.other_cell())
     slow.assert_ends("moving")
     again = Stream(account)
-    s3.put_object(Bucket=BUCKET, Key="moved")
+    s3.put_object(Bucket=STREAMED, Key="moved")
     assert again.event() == ("s3:ObjectCreated:Put", "moved")
 
     # Messages may use a tenth of the quota, which leaves no room for any event.
     fleet.run("account", "quota", account.id, "--bytes", 1)
-    wait(
-        "the quota",
-        lambda: (
-            refusal(s3.put_object, Bucket=BUCKET, Key="large", Body=b"large")
-            == "QuotaExceeded"
-        ),
-    )
+    wait("the quota", lambda: error(s3.put_object, Bucket=STREAMED, Key="large", Body=b"large") == "QuotaExceeded")
     lossy = Stream(account)
-    s3.delete_object(Bucket=BUCKET, Key="moved")
+    s3.delete_object(Bucket=STREAMED, Key="moved")
     lossy.assert_ends("Events were lost")

@@ -9,11 +9,17 @@ from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlencode, urlsplit
 
+import pytest
 from botocore.auth import S3SigV4Auth, SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
+from support.errors import DENIED, OK, outcome
 from support.fleet import DEADLINE_SECONDS, NEAR, wait
-from access.test_condition_keys import DENIED, OK, allow, client, metrics, outcome, policy
+from support.policies import allow, policy
+from support.sessions import client, keys_of
+from support.signals import metrics
+
+pytestmark = pytest.mark.any_endpoint
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 SNS_DENIED = "AuthorizationError"
@@ -23,14 +29,21 @@ def send(account, service, target="/", body=None, headers=None, signer=SigV4Auth
     """Sends a request once, and returns its connection. Without a service, the request is not signed."""
     request = AWSRequest("POST" if body else "GET", f"http://{account.fleet.s3_address}{target}", headers, body)
     if service:
-        signer(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), service, NEAR).add_auth(request)
+        signer(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), service, NEAR).add_auth(
+            request
+        )
     connection = http.client.HTTPConnection(account.fleet.s3_address, timeout=DEADLINE_SECONDS)
-    connection.request(request.method, urlsplit(request.url)._replace(scheme="", netloc="").geturl(), body, dict(request.headers))
+    connection.request(
+        request.method, urlsplit(request.url)._replace(scheme="", netloc="").geturl(), body, dict(request.headers)
+    )
     return connection
 
 
 def as_json(action, **parameters):
-    return {"body": json.dumps(parameters), "headers": {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}}
+    return {
+        "body": json.dumps(parameters),
+        "headers": {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"},
+    }
 
 
 def as_form(action, **parameters):
@@ -62,7 +75,7 @@ def user(account, name, *statements, managed=()):
 
 
 def with_clients(account):
-    key = {"AccessKeyId": account.key["access_key_id"], "SecretAccessKey": account.key["secret_access_key"]}
+    key = keys_of(account)
     account.sqs, account.sns, account.iam = (client(account, key, service) for service in ("sqs", "sns", "iam"))
     return account
 
@@ -89,9 +102,14 @@ def check_routing(owner, other):
     largest = as_json("SendMessage", QueueUrl=url, MessageBody="<" * (256 << 10))
     escaped = largest["body"].replace("<", r"\u003c")
     assert result(send(owner, "sqs", "/", escaped, largest["headers"])) == OK
-    assert result(send(owner, "sqs", "/", escaped + " " * 100_000, largest["headers"])) == "InvalidParameterValue;Sender"
+    assert (
+        result(send(owner, "sqs", "/", escaped + " " * 100_000, largest["headers"])) == "InvalidParameterValue;Sender"
+    )
 
-    for wrong, expected in (({"access_key_id": "A" * 20}, "InvalidClientTokenId"), ({"secret_access_key": "wrong"}, "SignatureDoesNotMatch")):
+    for wrong, expected in (
+        ({"access_key_id": "A" * 20}, "InvalidClientTokenId"),
+        ({"secret_access_key": "wrong"}, "SignatureDoesNotMatch"),
+    ):
         stranger = SimpleNamespace(fleet=owner.fleet, key=owner.key | wrong)
         assert result(send(stranger, "sqs", **as_json("ListQueues"))) == f"{expected};Sender"
         assert result(send(stranger, "sqs", path, **form)) == expected
@@ -128,21 +146,37 @@ def check_queue_policies(owner, other):
     owner.sqs.add_permission(AWSAccountIds=[owner.id], **permission)
     assert (sends(nobody, url), sends(reader, url)) == (OK, DENIED)
     owner.sqs.remove_permission(QueueUrl=url, Label="added")
-    assert json.loads(owner.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["Policy"])["Attributes"]["Policy"])["Statement"] == [named]
+    assert json.loads(owner.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["Policy"])["Attributes"]["Policy"])[
+        "Statement"
+    ] == [named]
 
 
 def check_topics(owner, other):
     (url, arn), topic = queue(owner, "subscribed"), owner.sns.create_topic(Name="news")["TopicArn"]
     assert outcome(other.sns.publish, TopicArn=topic, Message="m") == SNS_DENIED
-    subscriber = user(owner, "subscriber", allow("sns:Subscribe", topic, Condition={"StringEquals": {"sns:Protocol": "sqs", "sns:Endpoint": arn}}))
+    subscriber = user(
+        owner,
+        "subscriber",
+        allow("sns:Subscribe", topic, Condition={"StringEquals": {"sns:Protocol": "sqs", "sns:Endpoint": arn}}),
+    )
     assert outcome(subscriber.sns.publish, TopicArn=topic, Message="m") == SNS_DENIED
     for service, source, expected in (("s3", topic, SNS_DENIED), ("sns", topic + "2", SNS_DENIED), ("sns", topic, OK)):
-        condition = {"ArnEquals": {"aws:SourceArn": source}, "StringEquals": {"aws:SourceAccount": owner.id, "aws:SourceOwner": owner.id}}
-        statement = allow("sqs:SendMessage", arn, Principal={"Service": f"{service}.amazonaws.com"}, Condition=condition)
+        condition = {
+            "ArnEquals": {"aws:SourceArn": source},
+            "StringEquals": {"aws:SourceAccount": owner.id, "aws:SourceOwner": owner.id},
+        }
+        statement = allow(
+            "sqs:SendMessage", arn, Principal={"Service": f"{service}.amazonaws.com"}, Condition=condition
+        )
         owner.sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": policy(statement)})
-        assert outcome(subscriber.sns.subscribe, TopicArn=topic, Protocol="sqs", Endpoint=arn) == expected, (service, source)
+        assert outcome(subscriber.sns.subscribe, TopicArn=topic, Protocol="sqs", Endpoint=arn) == expected, (
+            service,
+            source,
+        )
 
-    owner.sns.set_topic_attributes(TopicArn=topic, AttributeName="Policy", AttributeValue=policy(allow("sns:*", topic, Principal="*")))
+    owner.sns.set_topic_attributes(
+        TopicArn=topic, AttributeName="Policy", AttributeValue=policy(allow("sns:*", topic, Principal="*"))
+    )
     confirm = "/?" + as_form("ConfirmSubscription", TopicArn=topic, Token="wrong")["body"]
     assert result(send(owner, None, confirm)) == "InvalidParameter"
     assert result(send(owner, None, confirm, **as_form("DeleteTopic"))) == SNS_DENIED
@@ -151,8 +185,9 @@ def check_topics(owner, other):
     return confirm
 
 
+@pytest.mark.shared
 def test_queue_requests_are_routed_authorised_and_limited(fleet):
-    owner, other = (with_clients(fleet.account(name)) for name in ("owner", "other"))
+    owner, other = (with_clients(fleet.account(name)) for name in ("queue-owner", "queue-stranger"))
     check_routing(owner, other)
     check_queue_policies(owner, other)
     confirm = check_topics(owner, other)
@@ -164,7 +199,10 @@ def test_queue_requests_are_routed_authorised_and_limited(fleet):
     wait("the rate limit", lambda: "RequestThrottled" in burst("sqs", "/?Action=ListQueues"))
     assert burst(None, confirm) == {"InvalidParameter"}, "a wrong token does not count against the account"
     fleet.run("account", "suspend", owner.id)
-    wait("the suspension", lambda: burst("sqs", "/?Action=ListQueues") == {DENIED} and burst(None, confirm) == {SNS_DENIED})
+    wait(
+        "the suspension",
+        lambda: burst("sqs", "/?Action=ListQueues") == {DENIED} and burst(None, confirm) == {SNS_DENIED},
+    )
 
 
 def metric(fleet, processes, name):
@@ -175,7 +213,10 @@ def metric(fleet, processes, name):
 
 def poll(account, url, count):
     """Starts long polls in both protocols."""
-    return [send(account, "sqs", **(as_json, as_form)[n % 2]("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=20)) for n in range(count)]
+    return [
+        send(account, "sqs", **(as_json, as_form)[n % 2]("ReceiveMessage", QueueUrl=url, WaitTimeSeconds=20))
+        for n in range(count)
+    ]
 
 
 def test_long_polls_disturb_nothing_and_follow_a_move(fleet):
@@ -187,7 +228,13 @@ def test_long_polls_disturb_nothing_and_follow_a_move(fleet):
     polls = []
     while len(polls) < 150:
         polls.extend(poll(idle, empty, 15))
-        wait("the polls to wait", lambda: metric(fleet, nodes, "queue_waiters") + len(select.select([one.sock for one in polls], [], [], 0)[0]) >= len(polls))
+        wait(
+            "the polls to wait",
+            lambda: (
+                metric(fleet, nodes, "queue_waiters") + len(select.select([one.sock for one in polls], [], [], 0)[0])
+                >= len(polls)
+            ),
+        )
     idle.assert_holds("uploads", idle.fill("uploads", 20, size=100))
 
     def consume():

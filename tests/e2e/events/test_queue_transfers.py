@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError
 from support.fleet import DEADLINE_SECONDS, wait
-from monitoring.test_signals import problems
-from standbys.test_unsent import fail_over_without
+from support.signals import problems
+from support.unsent import fail_over_without
 
 
 class Queue:
@@ -60,7 +60,7 @@ def move_while_busy(fleet, account, queue):
     sent, moved = set(), threading.Event()
 
     def send():
-        while not moved.is_set():
+        while not moved.wait(0.01):
             body = str(len(sent))
             wait("a send", lambda body=body: queue.send(body))
             sent.add(body)
@@ -83,7 +83,9 @@ def test_messages_and_receipts_follow_an_account_without_buckets(fleet):
         queue.send(body)
     handles = queue.receive()
 
-    leader = wait("a leader", lambda: [node for node, leads in metric(fleet, home, "replica_leads").items() if leads])[0]
+    leader = wait("a leader", lambda: [node for node, leads in metric(fleet, home, "replica_leads").items() if leads])[
+        0
+    ]
     fleet.run("node", "kill", leader)
     queue.wait_until_served()
     queue.delete(handles["leader"])
@@ -107,7 +109,10 @@ def test_messages_and_receipts_follow_an_account_without_buckets(fleet):
     queue.release(handles["standby"])
     fleet.nodes("start", home)
     fleet.caught_up()
-    changes = [(one["what"], one.get("name"), one.get("version")) for one in fleet.json("account", "unsent", account.id)["changes"]]
+    changes = [
+        (one["what"], one.get("name"), one.get("version"))
+        for one in fleet.json("account", "unsent", account.id)["changes"]
+    ]
     assert changes == [("message deleted", None, None), ("message written", "work", *unsent)], changes
     assert "Unsent messages need no merge" in fleet.run("account", "unsent", account.id).output
     fleet.run("account", "failover", account.id, "--yes")
@@ -137,7 +142,11 @@ def test_unsent_messages_are_copied_or_keep_the_old_cell_deposed(fleet):
 
     def wait_for_reason(queue):
         def states():
-            return [one["state"] for one in fleet.json("account", "standby") if f"in queue {queue}:" in str(one) or one["state"] == "following"]
+            return [
+                one["state"]
+                for one in fleet.json("account", "standby")
+                if f"in queue {queue}:" in str(one) or one["state"] == "following"
+            ]
 
         assert wait("the rescue", states) == ["deposed"]
 
@@ -163,8 +172,15 @@ def test_a_full_queue_is_reported_and_a_restore_brings_its_messages_back(fleet):
     account = fleet.account("a")
     account.bucket("videos")
     queue = Queue(account, "uploads")
-    grant = {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage", "Resource": queue.arn}
-    queue.sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"Policy": json.dumps({"Version": "2012-10-17", "Statement": [grant]})})
+    grant = {
+        "Effect": "Allow",
+        "Principal": {"Service": "s3.amazonaws.com"},
+        "Action": "sqs:SendMessage",
+        "Resource": queue.arn,
+    }
+    queue.sqs.set_queue_attributes(
+        QueueUrl=queue.url, Attributes={"Policy": json.dumps({"Version": "2012-10-17", "Statement": [grant]})}
+    )
     rules = {"QueueConfigurations": [{"QueueArn": queue.arn, "Events": ["s3:ObjectCreated:*"]}]}
     account.s3.put_bucket_notification_configuration(Bucket="videos", NotificationConfiguration=rules)
     queue.delete(*queue.receive().values())
@@ -175,7 +191,10 @@ def test_a_full_queue_is_reported_and_a_restore_brings_its_messages_back(fleet):
     fleet.run("account", "quota", account.id, "--bytes", 20_000)
     bodies = account.fill("videos", 30, size=1)
     used, dropped = usage(fleet, account), int(queue.get("BulkheadDroppedMessages"))
-    assert dropped > 0 and used["messages"] + dropped == 31 and used["bytes"] >= 2 * used["quota_bytes"] == 4000, (used, dropped)
+    assert dropped > 0 and used["messages"] + dropped == 31 and used["bytes"] >= 2 * used["quota_bytes"] == 4000, (
+        used,
+        dropped,
+    )
     assert re.search(rf"Currently in queues:\n.*\n.* {used['messages']} ", fleet.run("usage").stdout)
     try:
         queue.send("refused")
@@ -186,7 +205,11 @@ def test_a_full_queue_is_reported_and_a_restore_brings_its_messages_back(fleet):
     wait("the losses in health", lambda: f"{dropped} messages dropped" in str(problems(fleet)))
     for kind in ("queues-full", "messages-lost"):
         problem = problems(fleet)[kind]
-        assert problem["severity"] == "warning" and account.id in problem["subject"] and "uploads" in problem["subject"] + problem["what"]
+        assert (
+            problem["severity"] == "warning"
+            and account.id in problem["subject"]
+            and "uploads" in problem["subject"] + problem["what"]
+        )
 
     fleet.run("backup", "start", account.id)
     fleet.run("backup", "drill", account.id)
@@ -205,9 +228,15 @@ def test_a_full_queue_is_reported_and_a_restore_brings_its_messages_back(fleet):
     policy = json.dumps({"deadLetterTargetArn": queue.arn, "maxReceiveCount": 5})
     other.sqs.set_queue_attributes(QueueUrl=other.url, Attributes={"RedrivePolicy": policy})
     queue.sqs.start_message_move_task(SourceArn=queue.arn, DestinationArn=other.arn, MaxNumberOfMessagesPerSecond=10)
-    wait("the redrive", lambda: queue.sqs.list_message_move_tasks(SourceArn=queue.arn)["Results"][0]["Status"] == "COMPLETED")
+    wait(
+        "the redrive",
+        lambda: queue.sqs.list_message_move_tasks(SourceArn=queue.arn)["Results"][0]["Status"] == "COMPLETED",
+    )
     assert set(other.receive()) == queued and len(queued) == used["messages"]
 
     queue.sqs.delete_queue(QueueUrl=queue.url)
     account.fill("videos", 1, size=1)
-    wait("the undeliverable event in health", lambda: "1 message dropped because the destination does not exist" in str(problems(fleet)))
+    wait(
+        "the undeliverable event in health",
+        lambda: "1 message dropped because the destination does not exist" in str(problems(fleet)),
+    )

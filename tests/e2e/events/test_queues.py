@@ -5,16 +5,18 @@ import http.client
 import json
 import os
 import time
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+import pytest
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 from support.fleet import NEAR, code, wait
 from support.sqs_clients import PROTOCOLS, connect
+
+pytestmark = pytest.mark.any_endpoint
 
 PREFIX = "AWS.SimpleQueueService."
 MISSING, UNSUPPORTED, INVALID = PREFIX + "NonExistentQueue", PREFIX + "UnsupportedOperation", "InvalidParameterValue"
@@ -50,6 +52,11 @@ def client(account, protocol="json", host=None):
     return connect(f"http://{address}", account.key["access_key_id"], account.key["secret_access_key"], protocol)
 
 
+@pytest.fixture(params=PROTOCOLS)
+def sqs(request, account):
+    return client(account, request.param)
+
+
 def refused(expected, call, **parameters):
     try:
         call(**parameters)
@@ -66,7 +73,10 @@ def entries(*members):
 def outcomes(result):
     """The error code of each entry in a batch, or None."""
     assert all(entry["SenderFault"] for entry in result.get("Failed", []))
-    return [entry.get("Code") for entry in sorted(result.get("Successful", []) + result.get("Failed", []), key=lambda e: e["Id"])]
+    return [
+        entry.get("Code")
+        for entry in sorted(result.get("Successful", []) + result.get("Failed", []), key=lambda e: e["Id"])
+    ]
 
 
 def text(value, kind="String"):
@@ -80,19 +90,26 @@ def md5(attributes):
     digest = hashlib.md5()
     for name, value in sorted(attributes.items()):
         digest.update(sized(name.encode()) + sized(value["DataType"].encode()))
-        digest.update(b"\2" + sized(value["BinaryValue"]) if "BinaryValue" in value else b"\1" + sized(value["StringValue"].encode()))
+        digest.update(
+            b"\2" + sized(value["BinaryValue"])
+            if "BinaryValue" in value
+            else b"\1" + sized(value["StringValue"].encode())
+        )
     return digest.hexdigest()
 
 
 def policy(*statements):
-    return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Resource": "*"} | one for one in statements]})
+    return json.dumps(
+        {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Resource": "*"} | one for one in statements]}
+    )
 
 
 def redrive(arn, count=1):
     return json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": count})
 
 
-def check_queues(sqs, account):
+@pytest.mark.shared
+def test_queues_are_created_listed_tagged_and_deleted(sqs, account):
     assert "QueueUrls" not in sqs.list_queues()
     a, b, c, _ = (Queue(sqs, name, DelaySeconds="5") for name in ("q-a", "q-b", "q-c", "x" * 80))
     assert (a.url, a.arn) == (f"{sqs.meta.endpoint_url}/{account.id}/q-a", f"arn:aws:sqs:{NEAR}:{account.id}:q-a")
@@ -103,7 +120,11 @@ def check_queues(sqs, account):
     refused(INVALID, sqs.list_queues, MaxResults=0)
 
     a.send_message(MessageBody="kept")
-    assert sum(Queue(sqs, "q-a").counts()) == sum(Queue(sqs, "q-a", DelaySeconds="5", VisibilityTimeout="30").counts()) == 1
+    assert (
+        sum(Queue(sqs, "q-a").counts())
+        == sum(Queue(sqs, "q-a", DelaySeconds="5", VisibilityTimeout="30").counts())
+        == 1
+    )
     refused("QueueAlreadyExists", sqs.create_queue, QueueName="q-a", Attributes={"DelaySeconds": "6"})
     for name in ("x" * 81, "a b", "webhook/1"):
         refused(INVALID, sqs.create_queue, QueueName=name)
@@ -123,9 +144,13 @@ def check_queues(sqs, account):
     assert a.list_queue_tags()["Tags"] == {"team": "<b>", "a.b": ""}
 
 
-def check_attributes(sqs, account):
+@pytest.mark.shared
+def test_queue_attributes_are_validated_and_stored(sqs, account):
     queue = Queue(sqs, "attributes", FifoQueue="false", Policy="", KmsMasterKeyId="", RedrivePolicy="")
-    assert queue.get("All").items() >= {"VisibilityTimeout": "30", "MaximumMessageSize": "262144", "SqsManagedSseEnabled": "true"}.items()
+    assert (
+        queue.get("All").items()
+        >= {"VisibilityTimeout": "30", "MaximumMessageSize": "262144", "SqsManagedSseEnabled": "true"}.items()
+    )
     assert len(queue.get("All")) == 12 and queue.get("Policy", "FifoQueue") == {}
     ranges = {
         "DelaySeconds": (0, 900),
@@ -147,11 +172,17 @@ def check_attributes(sqs, account):
         refused("InvalidAttributeValue", queue.set, **{name: "{}"})
     refused("InvalidAttributeName", queue.set, DelaySeconds="1", QueueArn="x")
     refused("InvalidAttributeName", queue.get_queue_attributes, AttributeNames=["All", "Colour"])
-    for name, value in {"FifoQueue": "true", "ContentBasedDeduplication": "true", "KmsMasterKeyId": "alias/mine"}.items():
+    for name, value in {
+        "FifoQueue": "true",
+        "ContentBasedDeduplication": "true",
+        "KmsMasterKeyId": "alias/mine",
+    }.items():
         assert name in str(refused(UNSUPPORTED, queue.set, **{name: value}))
     assert queue.get(*wanted) == wanted
 
-    document = policy({"Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage", "Resource": queue.arn})
+    document = policy(
+        {"Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage", "Resource": queue.arn}
+    )
     queue.set(Policy=document)
     queue.add_permission(Label="own", AWSAccountIds=[account.id], Actions=["SendMessage"])
     assert [one.get("Sid") for one in json.loads(queue.get("Policy")["Policy"])["Statement"]] == [None, "own"]
@@ -162,9 +193,14 @@ def check_attributes(sqs, account):
     assert queue.get("Policy") == {}
 
 
-def check_contents(sqs, account):
+@pytest.mark.shared
+def test_message_contents_are_validated_and_preserved(sqs, account):
     queue, body = Queue(sqs, "contents"), ' <a b="c">&+%20\r\n\té😀 '
-    attributes = {"a.text": text("é"), "a.number": text("-1.5e3", "Number.float"), "B": {"DataType": "Binary", "BinaryValue": b"\0\xff"}}
+    attributes = {
+        "a.text": text("é"),
+        "a.number": text("-1.5e3", "Number.float"),
+        "B": {"DataType": "Binary", "BinaryValue": b"\0\xff"},
+    }
     trace = {"AWSTraceHeader": text("Root=1")}
     sent = queue.send_message(MessageBody=body, MessageAttributes=attributes, MessageSystemAttributes=trace)
     assert (sent["MD5OfMessageAttributes"], sent["MD5OfMessageSystemAttributes"]) == (md5(attributes), md5(trace))
@@ -173,7 +209,9 @@ def check_contents(sqs, account):
     assert (plain["MessageId"], plain["Body"]) == (sent["MessageId"], body)
     assert plain["MD5OfBody"] == sent["MD5OfMessageBody"] == hashlib.md5(body.encode()).hexdigest()
     for pattern, names in (("All", attributes), ("a.*", ["a.text", "a.number"]), ("B", ["B"])):
-        [message] = queue.receive(VisibilityTimeout=0, MessageAttributeNames=[pattern], MessageSystemAttributeNames=["SenderId"])
+        [message] = queue.receive(
+            VisibilityTimeout=0, MessageAttributeNames=[pattern], MessageSystemAttributeNames=["SenderId"]
+        )
         selected = {name: attributes[name] for name in names}
         assert (message["MessageAttributes"], message["MD5OfMessageAttributes"]) == (selected, md5(selected))
         assert message["Attributes"] == {"SenderId": account.id}
@@ -195,12 +233,20 @@ def check_contents(sqs, account):
     refused(INVALID, send, MessageAttributes={f"a{n}": text("b") for n in range(11)})
     for name in ("AWS.a", "a..b", ".a", "a b", "a" * 257):
         refused(INVALID, send, MessageAttributes={name: text("b")})
-    for value in (text(""), text("\x01"), text("b", "Text"), text("b", "Binary"), text("NaN", "Number"), text("1" * 39, "Number")):
+    for value in (
+        text(""),
+        text("\x01"),
+        text("b", "Text"),
+        text("b", "Binary"),
+        text("NaN", "Number"),
+        text("1" * 39, "Number"),
+    ):
         refused(INVALID, send, MessageAttributes={"a": value})
     assert queue.counts() == [0, 2, 0]
 
 
-def check_visibility(sqs, _account):
+@pytest.mark.shared
+def test_received_and_delayed_messages_are_invisible(sqs):
     queue, other = Queue(sqs, "visibility", DelaySeconds="900"), Queue(sqs, "other", ReceiveMessageWaitTimeSeconds="1")
     queue.send_message(MessageBody="later")
     queue.send_message(MessageBody="now", DelaySeconds=0)
@@ -222,35 +268,60 @@ def check_visibility(sqs, _account):
     queue.purge_queue()
     assert queue.counts() == [0, 0, 0]
 
-    for name, value in (("MaxNumberOfMessages", 0), ("MaxNumberOfMessages", 11), ("WaitTimeSeconds", 21), ("VisibilityTimeout", -1)):
+    for name, value in (
+        ("MaxNumberOfMessages", 0),
+        ("MaxNumberOfMessages", 11),
+        ("WaitTimeSeconds", 21),
+        ("VisibilityTimeout", -1),
+    ):
         refused(INVALID, queue.receive, **{name: value})
     began = time.monotonic()
     assert other.receive() == [] and time.monotonic() - began > 0.99
 
 
-def check_batches(sqs, _account):
-    queue, good = Queue(sqs, "batches", MaximumMessageSize="1024"), {"MessageBody": "x", "MessageAttributes": {"a": text("b")}}
-    batch = entries({"MessageBody": "\0"}, good, {"MessageBody": "x" * 1025}, good | {"DelaySeconds": -1}, {"MessageBody": "y"})
+@pytest.mark.shared
+def test_batch_entries_succeed_or_fail_separately(sqs):
+    queue, good = (
+        Queue(sqs, "batches", MaximumMessageSize="1024"),
+        {"MessageBody": "x", "MessageAttributes": {"a": text("b")}},
+    )
+    batch = entries(
+        {"MessageBody": "\0"}, good, {"MessageBody": "x" * 1025}, good | {"DelaySeconds": -1}, {"MessageBody": "y"}
+    )
     sent = queue.send_message_batch(Entries=batch)
     assert outcomes(sent) == ["InvalidMessageContents", None, INVALID, INVALID, None]
-    assert [entry.get("MD5OfMessageAttributes") for entry in sent["Successful"]] == [md5(good["MessageAttributes"]), None]
+    assert [entry.get("MD5OfMessageAttributes") for entry in sent["Successful"]] == [
+        md5(good["MessageAttributes"]),
+        None,
+    ]
     received = queue.receive()
-    assert {m["MessageId"]: m["MD5OfBody"] for m in received} == {m["MessageId"]: m["MD5OfMessageBody"] for m in sent["Successful"]}
+    assert {m["MessageId"]: m["MD5OfBody"] for m in received} == {
+        m["MessageId"]: m["MD5OfMessageBody"] for m in sent["Successful"]
+    }
     x, y, wrong = ({"ReceiptHandle": handle} for handle in [*(m["ReceiptHandle"] for m in received), "wrong"])
     assert outcomes(queue.delete_message_batch(Entries=entries(wrong, x))) == ["ReceiptHandleIsInvalid", None]
-    changed = queue.change_message_visibility_batch(Entries=entries(*(entry | {"VisibilityTimeout": 0} for entry in (wrong, y, x))))
+    changed = queue.change_message_visibility_batch(
+        Entries=entries(*(entry | {"VisibilityTimeout": 0} for entry in (wrong, y, x)))
+    )
     assert outcomes(changed) == ["ReceiptHandleIsInvalid", None, "ReceiptHandleIsInvalid"]
 
-    for call, entry in ((queue.send_message_batch, good), (queue.delete_message_batch, y), (queue.change_message_visibility_batch, y)):
+    for call, entry in (
+        (queue.send_message_batch, good),
+        (queue.delete_message_batch, y),
+        (queue.change_message_visibility_batch, y),
+    ):
         refused(PREFIX + "EmptyBatchRequest", call, Entries=[])
         refused(PREFIX + "TooManyEntriesInBatchRequest", call, Entries=entries(*[entry] * 11))
         refused(PREFIX + "BatchEntryIdsNotDistinct", call, Entries=entries(entry) * 2)
         refused(PREFIX + "InvalidBatchEntryId", call, Entries=[entry | {"Id": "a.b"}])
-    refused(PREFIX + "BatchRequestTooLong", queue.send_message_batch, Entries=entries(*[{"MessageBody": "x" * 100_000}] * 3))
+    refused(
+        PREFIX + "BatchRequestTooLong", queue.send_message_batch, Entries=entries(*[{"MessageBody": "x" * 100_000}] * 3)
+    )
     assert queue.counts() == [1, 0, 0]
 
 
-def check_dead_letters(sqs, _account):
+@pytest.mark.shared
+def test_dead_letters_are_collected_and_moved_back(sqs):
     source, dead = Queue(sqs, "source"), Queue(sqs, "dead", RedriveAllowPolicy='{"redrivePermission": "denyAll"}')
     start = partial(sqs.start_message_move_task, SourceArn=dead.arn)
     refused(INVALID, start)
@@ -270,7 +341,10 @@ def check_dead_letters(sqs, _account):
 
     source.send_message(MessageBody="fails")
     assert source.receive(VisibilityTimeout=0) and not source.receive()
-    assert dead.receive(VisibilityTimeout=0, AttributeNames=["All"])[0]["Attributes"]["DeadLetterQueueSourceArn"] == source.arn
+    assert (
+        dead.receive(VisibilityTimeout=0, AttributeNames=["All"])[0]["Attributes"]["DeadLetterQueueSourceArn"]
+        == source.arn
+    )
     start()
     wait("the move task", lambda: task()["Status"] == "COMPLETED")
     assert (task()["ApproximateNumberOfMessagesMoved"], source.receive()[0]["Body"]) == (1, "fails")
@@ -280,7 +354,12 @@ def check_dead_letters(sqs, _account):
     start()
     assert "DestinationArn" in wait("the failure", lambda: task().get("FailureReason"))
     handle = start(DestinationArn=source.arn, MaxNumberOfMessagesPerSecond=1)["TaskHandle"]
-    running = {"Status": "RUNNING", "TaskHandle": handle, "DestinationArn": source.arn, "ApproximateNumberOfMessagesToMove": 200}
+    running = {
+        "Status": "RUNNING",
+        "TaskHandle": handle,
+        "DestinationArn": source.arn,
+        "ApproximateNumberOfMessagesToMove": 200,
+    }
     assert task().items() >= running.items()
     refused(UNSUPPORTED, start)
     moved = sqs.cancel_message_move_task(TaskHandle=handle)["ApproximateNumberOfMessagesMoved"]
@@ -291,11 +370,16 @@ def check_dead_letters(sqs, _account):
     assert not dead.list_dead_letter_source_queues().get("queueUrls")
 
 
-def check_wire_format(account):
+@pytest.mark.shared
+def test_raw_sqs_requests_are_parsed_strictly(account):
     def post(body, path="/", action=None):
-        headers = {"X-Amz-Target": f"AmazonSQS.{action}"} if action else {"Content-Type": "application/x-www-form-urlencoded"}
+        headers = (
+            {"X-Amz-Target": f"AmazonSQS.{action}"} if action else {"Content-Type": "application/x-www-form-urlencoded"}
+        )
         request = AWSRequest("POST", f"http://{account.fleet.s3_address}{path}", headers, body)
-        SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "sqs", NEAR).add_auth(request)
+        SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "sqs", NEAR).add_auth(
+            request
+        )
         connection = http.client.HTTPConnection(account.fleet.s3_address, timeout=30)
         connection.request("POST", path, body, dict(request.headers))
         response = connection.getresponse()
@@ -305,7 +389,10 @@ def check_wire_format(account):
     assert queue.url == f"http://localhost:{account.fleet.port}{path}"
     assert post("Action=SendMessage&MessageBody=a+b", path)[0] == 200
     document = post("Action=ReceiveMessage&AttributeName=ApproximateReceiveCount", path)[2]
-    assert "<Attribute><Name>ApproximateReceiveCount</Name><Value>1</Value></Attribute>" in document and "<Body>a b</Body>" in document
+    assert (
+        "<Attribute><Name>ApproximateReceiveCount</Name><Value>1</Value></Attribute>" in document
+        and "<Body>a b</Body>" in document
+    )
     for body, expected in {
         "": "MissingAction",
         "Action=Fly": "InvalidAction",
@@ -317,10 +404,15 @@ def check_wire_format(account):
     for body in ("{", "[]", json.dumps({"a": [0] * 5000})):
         assert post(body, action="ListQueues")[:2] == (400, "SerializationException;Sender")
     status, header, document = post('{"QueueName": "absent"}', action="GetQueueUrl")
-    assert (status, header, json.loads(document)["__type"]) == (400, f"{MISSING};Sender", "com.amazonaws.sqs#QueueDoesNotExist")
+    assert (status, header, json.loads(document)["__type"]) == (
+        400,
+        f"{MISSING};Sender",
+        "com.amazonaws.sqs#QueueDoesNotExist",
+    )
 
 
-def check_permissions(account, stranger):
+@pytest.mark.shared
+def test_queue_calls_require_permissions(fleet, account):
     sqs, iam, denied = client(account), account.client("iam"), partial(refused, "AccessDenied")
     mine = Queue(sqs, "mine")
     private = Queue(sqs, "private", RedrivePolicy=redrive(mine.arn))
@@ -337,7 +429,13 @@ def check_permissions(account, stranger):
     denied(user.list_queues)
     denied(user.create_queue, QueueName="new", tags={"team": "b"})
     user.create_queue(QueueName="new", tags={"team": "a"})
-    for call in (user.receive_message, user.purge_queue, user.delete_queue, user.get_queue_attributes, user.list_queue_tags):
+    for call in (
+        user.receive_message,
+        user.purge_queue,
+        user.delete_queue,
+        user.get_queue_attributes,
+        user.list_queue_tags,
+    ):
         denied(call, QueueUrl=private.url)
     denied(user.delete_message, QueueUrl=private.url, ReceiptHandle="any")
 
@@ -354,25 +452,11 @@ def check_permissions(account, stranger):
     mine.set(Policy=policy({"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage"}))
     denied(send, QueueUrl=mine.url)
 
-    namesake = Queue(client(stranger), "private")
+    namesake = Queue(client(fleet.account("queue-namesake")), "private")
     denied(namesake.receive_message, QueueUrl=private.url)
     denied(namesake.sqs.get_queue_url, QueueName="private", QueueOwnerAWSAccountId=account.id)
     denied(namesake.set, RedrivePolicy=redrive(mine.arn))
     refused("ReceiptHandleIsInvalid", namesake.delete_message, ReceiptHandle=private.receive()[0]["ReceiptHandle"])
-
-
-def test_sqs_behaves_the_same_in_both_protocols(fleet):
-    def check(protocol):
-        account = fleet.account(protocol)
-        sqs = client(account, protocol)
-        for part in (check_queues, check_attributes, check_contents, check_visibility, check_batches, check_dead_letters):
-            part(sqs, account)
-        return account
-
-    with ThreadPoolExecutor() as pool:
-        first, second = pool.map(check, PROTOCOLS)
-    check_wire_format(first)
-    check_permissions(first, second)
 
 
 def files_with(fleet, wanted):
@@ -407,20 +491,29 @@ def test_messages_are_encrypted_count_against_a_quota_and_move_with_their_receip
     def figure(name):
         return int(queue.get(f"Bulkhead{name}")[f"Bulkhead{name}"])
 
-    assert [figure(name) for name in ("AccountBytes", "DroppedMessages", "ExpiredMessages", "UndeliverableMessages")] == [0] * 4
+    assert [
+        figure(name) for name in ("AccountBytes", "DroppedMessages", "ExpiredMessages", "UndeliverableMessages")
+    ] == [0] * 4
     account.bucket("uploads")
     gone = Queue(queue.sqs, "gone")
-    rules = [{"QueueArn": gone.arn, "Events": ["s3:ObjectRemoved:*"]}, {"QueueArn": queue.arn, "Events": ["s3:ObjectCreated:*"]}]
+    rules = [
+        {"QueueArn": gone.arn, "Events": ["s3:ObjectRemoved:*"]},
+        {"QueueArn": queue.arn, "Events": ["s3:ObjectCreated:*"]},
+    ]
     for target in (gone, queue):
         target.set(Policy=policy({"Principal": {"Service": "s3.amazonaws.com"}, "Action": "sqs:SendMessage"}))
-    account.s3.put_bucket_notification_configuration(Bucket="uploads", NotificationConfiguration={"QueueConfigurations": rules})
+    account.s3.put_bucket_notification_configuration(
+        Bucket="uploads", NotificationConfiguration={"QueueConfigurations": rules}
+    )
     gone.delete_queue()
     fleet.run("account", "quota", account.id, "--bytes", "1MiB")
     wait("the quota", lambda: figure("AccountQuotaBytes") == (1 << 20) // 10)
     queue.send_message(MessageBody="x" * 250_000)
     assert figure("AccountBytes") > 250_000
     for protocol in PROTOCOLS:
-        assert "quota" in str(refused("OverLimit", client(account, protocol).send_message, QueueUrl=queue.url, MessageBody="x"))
+        assert "quota" in str(
+            refused("OverLimit", client(account, protocol).send_message, QueueUrl=queue.url, MessageBody="x")
+        )
     account.fill("uploads", 2, size=1)
     account.s3.delete_object(Bucket="uploads", Key="k0")
     assert (figure("DroppedMessages"), figure("UndeliverableMessages")) == (2, 1)

@@ -10,9 +10,13 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
 from botocore.exceptions import ClientError
-from support.fleet import Account, Fleet, code, wait
+from support.fleet import code, wait
+from support.identities import create_user
 from support.outside import Outside
+
+pytestmark = pytest.mark.any_endpoint
 
 URL_SECRET = "secret-in-the-url"
 
@@ -39,23 +43,38 @@ class Queue:
     def __init__(self, site, name):
         self.sqs = site.sqs
         self.url = self.sqs.create_queue(QueueName=name)["QueueUrl"]
-        self.arn = self.sqs.get_queue_attributes(QueueUrl=self.url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+        self.arn = self.sqs.get_queue_attributes(QueueUrl=self.url, AttributeNames=["QueueArn"])["Attributes"][
+            "QueueArn"
+        ]
         self.redrive = json.dumps({"deadLetterTargetArn": self.arn})
 
     def take(self):
-        return wait("a message", lambda: self.sqs.receive_message(QueueUrl=self.url, MessageAttributeNames=["All"], VisibilityTimeout=900).get("Messages"))[0]
+        return wait(
+            "a message",
+            lambda: self.sqs.receive_message(
+                QueueUrl=self.url, MessageAttributeNames=["All"], VisibilityTimeout=900
+            ).get("Messages"),
+        )[0]
 
 
 class Hook:
     """A subscribed endpoint. It answers with `status` as soon as `gate` is set."""
 
     def __init__(self, site, name, topic=None, origin=None, status=204, **attributes):
-        self.site, self.topic, self.status, self.requests, self.gate = site, topic or site.topic(name), status, [], threading.Event()
+        self.site, self.topic, self.status, self.requests, self.gate = (
+            site,
+            topic or site.topic(name),
+            status,
+            [],
+            threading.Event(),
+        )
         self.gate.set()
         path, origin = f"/{name}?key={URL_SECRET}", origin or site.https
         site.hooks[path] = self
         self.arguments = {"TopicArn": self.topic, "Protocol": origin.split(":")[0], "Endpoint": origin + path}
-        self.arn = site.sns.subscribe(**self.arguments, Attributes=attributes, ReturnSubscriptionArn=True)["SubscriptionArn"]
+        self.arn = site.sns.subscribe(**self.arguments, Attributes=attributes, ReturnSubscriptionArn=True)[
+            "SubscriptionArn"
+        ]
         self.key = base64.b64decode(self["BulkheadSigningSecret"].removeprefix("whsec_"))
 
     def __getitem__(self, name):
@@ -64,12 +83,20 @@ class Hook:
     def take(self):
         request = wait("a request", lambda: self.requests).pop(0)
         signed = f"{request.headers['webhook-id']}.{request.headers['webhook-timestamp']}.".encode() + request.body
-        assert request.headers["webhook-signature"] == "v1," + base64.b64encode(hmac.digest(self.key, signed, "sha256")).decode()
+        assert (
+            request.headers["webhook-signature"]
+            == "v1," + base64.b64encode(hmac.digest(self.key, signed, "sha256")).decode()
+        )
         assert abs(int(request.headers["webhook-timestamp"]) - request.time) < 300
         return request
 
     def confirmed(self):
-        assert self.site.sns.confirm_subscription(TopicArn=self.topic, Token=json.loads(self.take().body)["Token"])["SubscriptionArn"] == self.arn
+        assert (
+            self.site.sns.confirm_subscription(TopicArn=self.topic, Token=json.loads(self.take().body)["Token"])[
+                "SubscriptionArn"
+            ]
+            == self.arn
+        )
         return self
 
     def publish(self, text):
@@ -87,9 +114,8 @@ class Site:
         # All of these lead to the mock. The certificate does not cover `localhost`.
         hosts = "127.0.0.1", "hooks.outside.test", "direct.outside.test", "localhost"
         self.https, self.proxied, self.rebound, self.untrusted = (f"https://{host}:{tls}" for host in hosts)
-        fleet.run("dev", "down")
-        fleet.run = lambda *words, check=True: Fleet.run(fleet, *words, check=check, env=outside.env)
-        fleet.run("dev", "up", "--uncertified", "--port", fleet.port)
+        fleet.env = outside.env
+        fleet.up({})
         self.account = fleet.account("team")
         self.sns, self.sqs = map(self.account.client, ("sns", "sqs"))
 
@@ -124,31 +150,55 @@ class Site:
             return connection.getresponse().status
 
     def last_failure(self, hook):
-        return wait("a failed attempt", lambda: re.search(f'{hook.arn}: [^"]*', self.fleet.run("cell", "jobs", self.account.cell(), "--json").stdout))[0]
+        return wait(
+            "a failed attempt",
+            lambda: re.search(
+                f'{hook.arn}: [^"]*', self.fleet.run("cell", "jobs", self.account.cell(), "--json").stdout
+            ),
+        )[0]
 
 
 def topics_keep_their_attributes_and_tags(site):
     sns, tags = site.sns, [{"Key": "a", "Value": "<&>"}, {"Key": "b", "Value": ""}]
     given = {"DisplayName": "News", "KmsMasterKeyId": "alias/aws/sns", "DeliveryPolicy": '{"http": {}}'}
-    arn, again = (sns.create_topic(Name="news", Attributes=given | {"FifoTopic": "false"}, Tags=tags)["TopicArn"] for _ in range(2))
+    arn, again = (
+        sns.create_topic(Name="news", Attributes=given | {"FifoTopic": "false"}, Tags=tags)["TopicArn"]
+        for _ in range(2)
+    )
     assert arn == again and sns.list_topics()["Topics"] == [{"TopicArn": arn}]
     shown = sns.get_topic_attributes(TopicArn=arn)["Attributes"]
     assert given.items() <= shown.items() and shown["Owner"] == site.account.id
     sns.set_topic_attributes(TopicArn=arn, AttributeName="Policy", AttributeValue=shown["Policy"])
     sns.add_permission(TopicArn=arn, Label="added", AWSAccountId=[site.account.id], ActionName=["Publish"])
     sns.remove_permission(TopicArn=arn, Label="Owner")
-    assert [it["Sid"] for it in json.loads(sns.get_topic_attributes(TopicArn=arn)["Attributes"]["Policy"])["Statement"]] == ["added"]
+    assert [
+        it["Sid"] for it in json.loads(sns.get_topic_attributes(TopicArn=arn)["Attributes"]["Policy"])["Statement"]
+    ] == ["added"]
     sns.untag_resource(ResourceArn=arn, TagKeys=["b"])
     assert sns.list_tags_for_resource(ResourceArn=arn)["Tags"] == tags[:1]
-    refused("TagLimitExceeded", sns.tag_resource, ResourceArn=arn, Tags=[{"Key": str(n), "Value": ""} for n in range(50)])
+    refused(
+        "TagLimitExceeded", sns.tag_resource, ResourceArn=arn, Tags=[{"Key": str(n), "Value": ""} for n in range(50)]
+    )
     refused("InvalidParameter", sns.create_topic, "already exists", Name="news", Attributes={"DisplayName": "Other"})
     refused("InvalidParameter", sns.create_topic, "FIFO", Name="news.fifo")
     refused("InvalidParameter", sns.create_topic, Name="a:b")
     for name, value in {"KmsMasterKeyId": "alias/mine", "FifoTopic": "true", "DeliveryPolicy": "{"}.items():
-        refused("InvalidParameter", sns.set_topic_attributes, name, TopicArn=arn, AttributeName=name, AttributeValue=value)
-    for wrong in ({"Message": ""}, {"Message": "x" * (256 * 1024 + 1)}, {"Subject": "a\nb"}, {"MessageStructure": "json"}):
+        refused(
+            "InvalidParameter", sns.set_topic_attributes, name, TopicArn=arn, AttributeName=name, AttributeValue=value
+        )
+    for wrong in (
+        {"Message": ""},
+        {"Message": "x" * (256 * 1024 + 1)},
+        {"Subject": "a\nb"},
+        {"MessageStructure": "json"},
+    ):
         refused("InvalidParameter", sns.publish, **{"TopicArn": arn, "Message": "m"} | wrong)
-    refused("BatchRequestTooLong", sns.publish_batch, TopicArn=arn, PublishBatchRequestEntries=[{"Id": n, "Message": "x" * 140_000} for n in "ab"])
+    refused(
+        "BatchRequestTooLong",
+        sns.publish_batch,
+        TopicArn=arn,
+        PublishBatchRequestEntries=[{"Id": n, "Message": "x" * 140_000} for n in "ab"],
+    )
     refused("InvalidParameter", sns.subscribe, "email", TopicArn=arn, Protocol="email", Endpoint="a@example.org")
     for _ in range(2):
         sns.delete_topic(TopicArn=arn)
@@ -157,51 +207,91 @@ def topics_keep_their_attributes_and_tags(site):
 
 
 def messages_fan_out_to_queues(site):
-    sns, topic, (wrapped, raw, dead) = site.sns, site.topic("fan"), (Queue(site, name) for name in ("wrapped", "raw", "orphans"))
+    sns, topic, (wrapped, raw, dead) = (
+        site.sns,
+        site.topic("fan"),
+        (Queue(site, name) for name in ("wrapped", "raw", "orphans")),
+    )
     to = {"TopicArn": topic, "Protocol": "sqs"}
     first, again = (sns.subscribe(**to, Endpoint=wrapped.arn)["SubscriptionArn"] for _ in range(2))
     sns.subscribe(**to, Endpoint=raw.arn, Attributes={"RawMessageDelivery": "true", "RedrivePolicy": dead.redrive})
-    refused("InvalidParameter", sns.subscribe, "FilterPolicy", **to, Endpoint=dead.arn, Attributes={"FilterPolicy": '{"a": ["b"]}'})
+    refused(
+        "InvalidParameter",
+        sns.subscribe,
+        "FilterPolicy",
+        **to,
+        Endpoint=dead.arn,
+        Attributes={"FilterPolicy": '{"a": ["b"]}'},
+    )
     refused("InvalidParameter", sns.subscribe, "does not exist", **to, Endpoint=dead.arn + "x")
     attributes, text = {"bytes": {"DataType": "Binary", "BinaryValue": b"\xff\0"}}, 'é "+&\n'
     sent = sns.publish(TopicArn=topic, Message=text, Subject="hello", MessageAttributes=attributes)["MessageId"]
     envelope, message = json.loads(wrapped.take()["Body"]), raw.take()
-    assert envelope.pop("Timestamp") and envelope.pop("MessageAttributes") == {"bytes": {"Type": "Binary", "Value": "/wA="}}
-    assert envelope == {"Type": "Notification", "MessageId": sent, "TopicArn": topic, "Subject": "hello", "Message": text}
+    assert envelope.pop("Timestamp") and envelope.pop("MessageAttributes") == {
+        "bytes": {"Type": "Binary", "Value": "/wA="}
+    }
+    assert envelope == {
+        "Type": "Notification",
+        "MessageId": sent,
+        "TopicArn": topic,
+        "Subject": "hello",
+        "Message": text,
+    }
     assert (message["Body"], message["MessageAttributes"]) == (text, attributes)
     sns.unsubscribe(SubscriptionArn=first)
     refused("NotFound", sns.get_subscription_attributes, SubscriptionArn=again)
     assert [it["Endpoint"] for it in sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]] == [raw.arn]
     site.sqs.delete_queue(QueueUrl=raw.url)
-    batch = sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=[{"Id": "bad", "Message": ""}, {"Id": "good", "Message": "kept"}])
+    batch = sns.publish_batch(
+        TopicArn=topic, PublishBatchRequestEntries=[{"Id": "bad", "Message": ""}, {"Id": "good", "Message": "kept"}]
+    )
     assert [[entry["Id"] for entry in batch[name]] for name in ("Failed", "Successful")] == [["bad"], ["good"]]
     assert dead.take()["Body"] == "kept" and not site.sqs.receive_message(QueueUrl=wrapped.url).get("Messages")
 
 
 def subscriptions_are_limited_and_listed_in_pages(site):
-    sns, topics, queues = site.sns, [site.topic(f"page{n}") for n in range(4)], [Queue(site, f"page{n}") for n in range(33)]
-    made = [sns.subscribe(TopicArn=topics[n // 32], Protocol="sqs", Endpoint=queues[n % 32].arn)["SubscriptionArn"] for n in range(102)]
+    sns, topics, queues = (
+        site.sns,
+        [site.topic(f"page{n}") for n in range(4)],
+        [Queue(site, f"page{n}") for n in range(33)],
+    )
+    made = [
+        sns.subscribe(TopicArn=topics[n // 32], Protocol="sqs", Endpoint=queues[n % 32].arn)["SubscriptionArn"]
+        for n in range(102)
+    ]
     refused("SubscriptionLimitExceeded", sns.subscribe, TopicArn=topics[0], Protocol="sqs", Endpoint=queues[32].arn)
     first, second = (page["Subscriptions"] for page in sns.get_paginator("list_subscriptions").paginate())
     assert [it["SubscriptionArn"] for it in first + second if it["TopicArn"] in topics] == sorted(made)
 
 
 def links_need_a_permission(site):
-    iam, topic, queue, private = site.account.client("iam"), site.topic("guarded"), Queue(site, "guarded"), Queue(site, "private")
-    iam.create_user(UserName="app")
-    iam.put_user_policy(UserName="app", PolicyName="p", PolicyDocument=policy(Action=["sns:ListTopics", "sns:SetSubscriptionAttributes"]))
-    key = iam.create_access_key(UserName="app")["AccessKey"]
-    user = Account(site.fleet, site.account.key | {"access_key_id": key["AccessKeyId"], "secret_access_key": key["SecretAccessKey"]}).client("sns")
+    topic = site.topic("guarded")
+    queue = Queue(site, "guarded")
+    private = Queue(site, "private")
+    rights = policy(Action=["sns:ListTopics", "sns:SetSubscriptionAttributes"])
+    user = create_user(site.account, "app", rights).client("sns")
     wait("the user's key", user.list_topics)
     only_queues = policy(Principal="*", Action="sns:Subscribe", Condition={"StringEquals": {"sns:Protocol": "sqs"}})
     site.sns.set_topic_attributes(TopicArn=topic, AttributeName="Policy", AttributeValue=only_queues)
     refused("AuthorizationError", user.subscribe, TopicArn=topic, Protocol="https", Endpoint=site.https)
     for source in (topic + "-other", topic):
-        refused("AuthorizationError", user.subscribe, "sqs:SendMessage", TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)
-        admits = policy(Principal={"Service": "sns.amazonaws.com"}, Action="sqs:SendMessage", Condition={"ArnEquals": {"aws:SourceArn": source}})
+        refused(
+            "AuthorizationError", user.subscribe, "sqs:SendMessage", TopicArn=topic, Protocol="sqs", Endpoint=queue.arn
+        )
+        admits = policy(
+            Principal={"Service": "sns.amazonaws.com"},
+            Action="sqs:SendMessage",
+            Condition={"ArnEquals": {"aws:SourceArn": source}},
+        )
         site.sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"Policy": admits})
     arn = user.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)["SubscriptionArn"]
-    refused("AuthorizationError", user.set_subscription_attributes, SubscriptionArn=arn, AttributeName="RedrivePolicy", AttributeValue=private.redrive)
+    refused(
+        "AuthorizationError",
+        user.set_subscription_attributes,
+        SubscriptionArn=arn,
+        AttributeName="RedrivePolicy",
+        AttributeValue=private.redrive,
+    )
     for stranger in (user, site.fleet.account("other").client("sns")):
         refused("AuthorizationError", stranger.publish, TopicArn=topic, Message="m")
         refused("AuthorizationError", stranger.delete_topic, TopicArn=topic)
@@ -215,8 +305,18 @@ def only_allowed_and_trusted_hosts_are_called(site):
     site.allow(site.http, site.https, site.proxied, site.rebound, site.untrusted)
     for wrong in (site.http, site.https.replace("//", f"//user:{URL_SECRET}@")):
         refused("InvalidParameter", site.sns.subscribe, **to, Endpoint=wrong)
-    refused("InvalidParameter", site.sns.subscribe, "numRetries", **to, Endpoint=site.https, Attributes={"DeliveryPolicy": retries(numRetries=101)})
-    for origin, reason in ((site.rebound, "resolves to an address that is not allowed"), (site.untrusted, "certificate")):
+    refused(
+        "InvalidParameter",
+        site.sns.subscribe,
+        "numRetries",
+        **to,
+        Endpoint=site.https,
+        Attributes={"DeliveryPolicy": retries(numRetries=101)},
+    )
+    for origin, reason in (
+        (site.rebound, "resolves to an address that is not allowed"),
+        (site.untrusted, "certificate"),
+    ):
         hook = Hook(site, "hosts", origin=origin)
         failure = site.last_failure(hook)
         assert reason in failure and URL_SECRET not in failure, failure
@@ -234,8 +334,15 @@ def webhooks_get_messages_only_after_confirmation(site):
     hook.drained()
     confirmation = json.loads(hook.take().body)
     url = confirmation["SubscribeURL"]
-    assert site.visit(url.replace(confirmation["Token"], "0" * 64)) == site.visit(url.replace(":confirm", ":proxied")) == 400
-    assert site.visit(url.replace("ConfirmSubscription", "DeleteTopic")) >= 400 and site.visit(url + "&Action=DeleteTopic") >= 400
+    assert (
+        site.visit(url.replace(confirmation["Token"], "0" * 64))
+        == site.visit(url.replace(":confirm", ":proxied"))
+        == 400
+    )
+    assert (
+        site.visit(url.replace("ConfirmSubscription", "DeleteTopic")) >= 400
+        and site.visit(url + "&Action=DeleteTopic") >= 400
+    )
     assert hook["PendingConfirmation"] == "true" and not any(b"too early" in request.body for request in hook.requests)
     assert site.visit(url) == site.visit(url) == 200
     assert (hook["PendingConfirmation"], hook["ConfirmationWasAuthenticated"]) == ("false", "false")
@@ -265,11 +372,18 @@ def failures_end_in_the_dead_letter_queue(site):
 
 def a_slow_endpoint_delays_no_other(site):
     slow = Hook(site, "slow").confirmed()
-    defaults = {"defaultThrottlePolicy": {"maxReceivesPerSecond": 100}, "defaultRequestPolicy": {"headerContentType": "application/json"}}
-    site.sns.set_topic_attributes(TopicArn=slow.topic, AttributeName="DeliveryPolicy", AttributeValue=json.dumps({"http": defaults}))
+    defaults = {
+        "defaultThrottlePolicy": {"maxReceivesPerSecond": 100},
+        "defaultRequestPolicy": {"headerContentType": "application/json"},
+    }
+    site.sns.set_topic_attributes(
+        TopicArn=slow.topic, AttributeName="DeliveryPolicy", AttributeValue=json.dumps({"http": defaults})
+    )
     fast = Hook(site, "fast", topic=slow.topic).confirmed()
     slow.gate.clear()
-    site.sns.publish_batch(TopicArn=slow.topic, PublishBatchRequestEntries=[{"Id": str(n), "Message": "m"} for n in range(10)])
+    site.sns.publish_batch(
+        TopicArn=slow.topic, PublishBatchRequestEntries=[{"Id": str(n), "Message": "m"} for n in range(10)]
+    )
     wait("the slow requests", lambda: len(slow.requests) >= 8)
     fast.publish("later")
     fast.drained()
@@ -280,7 +394,10 @@ def a_slow_endpoint_delays_no_other(site):
 
 
 def retries_survive_a_crash_and_a_move(site):
-    hook, account = Hook(site, "durable", RawMessageDelivery="true", DeliveryPolicy=retries(numRetries=0)).confirmed(), site.account
+    hook, account = (
+        Hook(site, "durable", RawMessageDelivery="true", DeliveryPolicy=retries(numRetries=0)).confirmed(),
+        site.account,
+    )
     hook.status = 500
     hook.publish("kept")
     hook.take()
@@ -307,9 +424,14 @@ CHECKS = (
 )
 
 
+@pytest.mark.unstarted
 def test_topics(fleet):
     with ExitStack() as stack:
         site = Site(stack, fleet)
         for check in CHECKS:
             check(site)
-        assert not [log for log in Path(fleet.data).rglob("*.log") if "index" not in log.parts and URL_SECRET.encode() in log.read_bytes()]
+        assert not [
+            log
+            for log in Path(fleet.data).rglob("*.log")
+            if "index" not in log.parts and URL_SECRET.encode() in log.read_bytes()
+        ]

@@ -7,11 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support.fleet import DEADLINE_SECONDS, wait
-
-
-def problems(fleet):
-    """The problems that `health` reports, by kind."""
-    return {problem["kind"]: problem for problem in json.loads(fleet.run("health", "--json", check=False).stdout)["problems"]}
+from support.signals import problems
 
 
 def fresh_health(fleet):
@@ -100,7 +96,10 @@ def test_a_lost_backup_is_reported_until_it_is_replaced(fleet):
     assert health["backups"].startswith("0 of"), health
     assert f"backups of account {account.id}" in [problem["subject"] for problem in health["problems"]], health
     fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
-    wait("the new backup to be reported", lambda: not {"account-backup-old", "account-backup-missing"} & set(problems(fleet)))
+    wait(
+        "the new backup to be reported",
+        lambda: not {"account-backup-old", "account-backup-missing"} & set(problems(fleet)),
+    )
 
 
 def test_backups_that_are_missing_from_the_target_are_made_again(fleet):

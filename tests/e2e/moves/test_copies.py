@@ -30,7 +30,10 @@ def account_in(fleet, name, cell):
 
 def recover_from_cells(fleet, lost):
     """Rebuilds the directory, which then has no record of the accounts that were written off with the cell `lost`."""
-    wait("the end of the write-off", lambda: (lost, "retired") in [(cell["cell"], cell["state"]) for cell in fleet.json("cell", "list")])
+    wait(
+        "the end of the write-off",
+        lambda: (lost, "retired") in [(cell["cell"], cell["state"]) for cell in fleet.json("cell", "list")],
+    )
     fleet.lose_directory()
     fleet.run("control-plane", "recover", "--from-cells", "--wait", DEADLINE_SECONDS)
 
@@ -90,7 +93,10 @@ def test_a_copy_is_deleted_only_after_a_tombstone_or_a_read_of_the_surviving_cop
     fleet.run("account", "moves", "release", released.id, "--yes", check=False)
     deleted_too_early = []
     for name, account, copies in (("removed", removed, standbys), ("released", released, kept)):
-        wait("a deletion or its refusal", lambda copies=copies, account=account: all(copy["why"] for copy in copies(fleet, account)))
+        wait(
+            "a deletion or its refusal",
+            lambda copies=copies, account=account: all(copy["why"] for copy in copies(fleet, account)),
+        )
         if not copies(fleet, account) and read(account.s3, name, "k0") != bodies[name]["k0"]:
             deleted_too_early.append(name)
     assert not deleted_too_early, deleted_too_early
@@ -126,7 +132,11 @@ def test_a_standby_that_is_newer_than_the_restored_backup_is_kept(fleet):
 
     def outcome():
         [standby] = fleet.json("account", "standby")
-        return "copied again" if standby["state"] == "following" and standby.get("lag_changes") == 0 else "may have data" in str(standby) and "kept"
+        return (
+            "copied again"
+            if standby["state"] == "following" and standby.get("lag_changes") == 0
+            else "may have data" in str(standby) and "kept"
+        )
 
     assert wait("a decision about the standby", outcome) == "kept"
     recover_from_cells(fleet, lost)

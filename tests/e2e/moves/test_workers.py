@@ -43,7 +43,9 @@ def test_standbys_replication_and_a_running_backup_continue_without_the_control_
         return re.search(rf'^bulkhead_worker_jobs.*kind="{kind}".* 1$', get(worker, "/metrics"), re.MULTILINE)
 
     def objects_in_standby():
-        return json.loads(get(standby, "/admin/v1/status", Path(fleet.data, "cells/c3/admin.token")))["usage"]["objects"]
+        return json.loads(get(standby, "/admin/v1/status", Path(fleet.data, "cells/c3/admin.token")))["usage"][
+            "objects"
+        ]
 
     def has_backup():
         return any(Path(fleet.backups).rglob("*.index"))
@@ -67,7 +69,10 @@ def test_standbys_replication_and_a_running_backup_continue_without_the_control_
 
     end = time.monotonic() + OUTAGE_SECONDS
     wait("the backup", has_backup)
-    wait("the worker to notice", lambda: re.search(r"^bulkhead_worker_connected\b.* 0$", get(worker, "/metrics"), re.MULTILINE))
+    wait(
+        "the worker to notice",
+        lambda: re.search(r"^bulkhead_worker_connected\b.* 0$", get(worker, "/metrics"), re.MULTILINE),
+    )
     write_and_follow()
     while time.monotonic() < end:
         write_and_follow()
@@ -91,7 +96,9 @@ def far_worker(fleet, fail_point):
     config.write_text(f'name = "far"\nregion = "{FAR}"\nadmin = "127.0.0.1:0"\n{text}')
     command, log = [f"{fleet.programs}/bulkhead-worker", "--config", config], config.with_suffix(".log")
     with log.open("w") as output:
-        process = subprocess.Popen(command, env=os.environ | {"BULKHEAD_FAIL_POINT": fail_point}, stdout=output, stderr=output)
+        process = subprocess.Popen(
+            command, env=os.environ | {"BULKHEAD_FAIL_POINT": fail_point}, stdout=output, stderr=output
+        )
     try:
         wait("the worker to connect", lambda: "connected to the control plane" in log.read_text() or process.poll())
         yield process

@@ -6,13 +6,17 @@ import json
 from urllib.parse import quote, unquote, urlencode, urlsplit
 from xml.etree import ElementTree
 
-import boto3
 import botocore.config
+import pytest
 from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.exceptions import ClientError
 from support.fleet import NEAR, read, wait
-from access.test_rights import SECRET, allow, deny, policy
+from support.identities import create_user
+from support.policies import SECRET, allow, deny, policy
+from support.sessions import connect, credentials, keys_of
+
+pytestmark = pytest.mark.any_endpoint
 
 EXPLAIN, REASON = "x-explain-denial", "x-denial-reason"
 
@@ -20,36 +24,33 @@ EXPLAIN, REASON = "x-explain-denial", "x-denial-reason"
 class Caller:
     """A client that asks for the reasons of denials."""
 
-    def __init__(self, fleet, key, secret, token=None):
-        self.fleet, self.url = fleet, f"http://{fleet.s3_address}"
-        self.session = boto3.Session(key, secret, token, region_name=NEAR)
+    def __init__(self, fleet, keys):
+        self.fleet = fleet
+        self.url = fleet.s3_url
+        self.keys = keys
         self.s3 = self.client("s3")
 
     @classmethod
     def root(cls, account):
-        return cls(account.fleet, account.key["access_key_id"], account.key["secret_access_key"])
+        return cls(account.fleet, keys_of(account))
 
     @classmethod
     def user(cls, account, name, *statements):
-        iam = account.client("iam")
-        iam.create_user(UserName=name)
-        iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=policy(*statements))
-        key = iam.create_access_key(UserName=name)["AccessKey"]
-        return cls(account.fleet, key["AccessKeyId"], key["SecretAccessKey"])
+        return cls(account.fleet, keys_of(create_user(account, name, policy(*statements))))
 
     def with_credentials(self, values):
-        return Caller(self.fleet, values["AccessKeyId"], values["SecretAccessKey"], values["SessionToken"])
+        return Caller(self.fleet, values)
 
     def client(self, service):
         config = botocore.config.Config(signature_version="s3v4" if service == "s3" else "v4")
-        client = self.session.client(service, endpoint_url=self.url, config=config)
+        client = connect(self.url, self.keys, service, config=config)
         client.meta.events.register("before-call", lambda params, **_: params["headers"].update({EXPLAIN: "true"}))
         return client
 
     def get(self, path, query, service="s3"):
         """Sends a signed request that boto3 does not have, without asking for a reason."""
         request = AWSRequest("GET", f"{self.url}{path}?{urlencode(query, quote_via=quote)}")
-        (S3SigV4Auth if service == "s3" else SigV4Auth)(self.session.get_credentials(), service, NEAR).add_auth(request)
+        (S3SigV4Auth if service == "s3" else SigV4Auth)(credentials(self.keys), service, NEAR).add_auth(request)
         return fetch(request.url, dict(request.headers))
 
 

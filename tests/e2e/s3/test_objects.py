@@ -5,25 +5,29 @@ import datetime
 import json
 import os
 import subprocess
-from pathlib import Path
 
-import boto3
+import pytest
 import urllib3
-from botocore.exceptions import ClientError
-from support.fleet import NEAR, code, moment, read, reserve_ports, wait
+from support.errors import error
+from support.fleet import moment, read, reserve_ports, wait
+from support.sessions import connect
+from support.tools import CLIENTS, require, run_tool
 
-CLASSES = ["STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"]
-# Installed by .ci/clients. Debian 12's rclone is too old to copy storage classes.
-MINIO, RCLONE = (Path.home() / ".cache/bulkhead/clients" / path for path in ("bin/minio", "rclone/bin/rclone"))
+pytestmark = pytest.mark.any_endpoint
 
-
-def error(call, **parameters):
-    """Returns the error code of a call, or None if the call succeeds."""
-    try:
-        call(**parameters)
-    except ClientError as failure:
-        return code(failure)
-    return None
+CLASSES = [
+    "STANDARD",
+    "REDUCED_REDUNDANCY",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+    "INTELLIGENT_TIERING",
+    "GLACIER_IR",
+    "GLACIER",
+    "DEEP_ARCHIVE",
+]
+MINIO = CLIENTS / "bin/minio"
+# Debian 12's rclone is too old to copy storage classes.
+RCLONE = CLIENTS / "rclone/bin/rclone"
 
 
 def assert_classes(s3, bucket, expected):
@@ -38,9 +42,10 @@ def assert_classes(s3, bucket, expected):
             assert response.get("StorageClass") == (None if name == "STANDARD" else name), response
 
 
-def conditional_deletes(account):
+@pytest.mark.shared
+def test_a_conditional_delete_requires_a_matching_object(account):
     s3 = account.s3
-    for bucket, versions in (("plain", False), ("versioned", True)):
+    for bucket, versions in (("if-match", False), ("if-match-versions", True)):
         account.bucket(bucket, versions=versions)
         etag = s3.put_object(Bucket=bucket, Key="gone", Body=b"x")["ETag"]
         assert error(s3.delete_object, Bucket=bucket, Key="gone", IfMatch='"0"') == "PreconditionFailed"
@@ -50,34 +55,38 @@ def conditional_deletes(account):
                 assert error(s3.delete_object, Bucket=bucket, Key=key, IfMatch=condition) == "NoSuchKey"
             s3.delete_object(Bucket=bucket, Key=key, IfMatchSize=1)
         s3.put_object(Bucket=bucket, Key="there", Body=b"x")
-        batch = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key, "ETag": etag} for key in ("gone", "there", "never")]})
+        batch = s3.delete_objects(
+            Bucket=bucket, Delete={"Objects": [{"Key": key, "ETag": etag} for key in ("gone", "there", "never")]}
+        )
         assert {one["Key"]: one["Code"] for one in batch["Errors"]} == {"gone": "NoSuchKey", "never": "NoSuchKey"}
         assert [one["Key"] for one in batch["Deleted"]] == ["there"]
         markers = s3.list_object_versions(Bucket=bucket).get("DeleteMarkers", [])
         assert [one["Key"] for one in markers] == (["gone", "there"] if versions else [])
 
 
-def default_settings(account):
-    s3, stranger = account.s3, account.fleet.account("stranger").s3
-    account.bucket("settings")
-    assert "Status" not in s3.get_bucket_accelerate_configuration(Bucket="settings")
+@pytest.mark.shared
+def test_payment_and_acceleration_accept_only_their_defaults(account):
+    s3, stranger = account.s3, account.fleet.account("defaults-stranger").s3
+    account.bucket("defaults")
+    assert "Status" not in s3.get_bucket_accelerate_configuration(Bucket="defaults")
     for setting, document, field, default, other in (
         ("request_payment", "RequestPaymentConfiguration", "Payer", "BucketOwner", "Requester"),
         ("accelerate_configuration", "AccelerateConfiguration", "Status", "Suspended", "Enabled"),
     ):
         for client, bucket, value, expected in (
-            (s3, "settings", default, None),
-            (s3, "settings", other, "NotImplemented"),
-            (s3, "settings", "Unknown", "MalformedXML"),
+            (s3, "defaults", default, None),
+            (s3, "defaults", other, "NotImplemented"),
+            (s3, "defaults", "Unknown", "MalformedXML"),
             (s3, "missing", default, "NoSuchBucket"),
-            (stranger, "settings", default, "AccessDenied"),
+            (stranger, "defaults", default, "AccessDenied"),
         ):
             found = error(getattr(client, f"put_bucket_{setting}"), Bucket=bucket, **{document: {field: value}})
             assert found == expected, (bucket, value, found)
-        assert getattr(s3, f"get_bucket_{setting}")(Bucket="settings")[field] == default
+        assert getattr(s3, f"get_bucket_{setting}")(Bucket="defaults")[field] == default
 
 
-def storage_classes(account):
+@pytest.mark.shared
+def test_every_kind_of_write_sets_a_storage_class(account):
     s3, at, expected = account.s3, {"Bucket": "classes"}, {name: name for name in CLASSES}
     account.bucket("classes", versions=True)
     # The class does not count towards the limits of 64 entries and 2 KiB.
@@ -89,16 +98,28 @@ def storage_classes(account):
         assert error(s3.put_object, **at, Key="bad", StorageClass=name) == "InvalidStorageClass"
 
     s3.copy_object(**at, Key="copy", CopySource="classes/GLACIER")
-    s3.copy_object(**at, Key="replaced", CopySource="classes/GLACIER", MetadataDirective="REPLACE", StorageClass="ONEZONE_IA")
+    s3.copy_object(
+        **at, Key="replaced", CopySource="classes/GLACIER", MetadataDirective="REPLACE", StorageClass="ONEZONE_IA"
+    )
     s3.copy_object(**at, Key="GLACIER", CopySource="classes/GLACIER", StorageClass="STANDARD_IA")
-    assert [one["StorageClass"] for one in s3.list_object_versions(**at, Prefix="GLACIER")["Versions"][:2]] == ["STANDARD_IA", "GLACIER"]
+    assert [one["StorageClass"] for one in s3.list_object_versions(**at, Prefix="GLACIER")["Versions"][:2]] == [
+        "STANDARD_IA",
+        "GLACIER",
+    ]
     field = {"x-amz-storage-class": "GLACIER_IR"}
     form = s3.generate_presigned_post(**at, Key="form", Fields=field, Conditions=[field])
-    assert urllib3.PoolManager().request("POST", form["url"], fields=form["fields"] | {"file": ("form", b"x")}).status == 204
-    assert_classes(s3, "classes", expected | {"copy": "STANDARD", "replaced": "ONEZONE_IA", "GLACIER": "STANDARD_IA", "form": "GLACIER_IR"})
+    assert (
+        urllib3.PoolManager().request("POST", form["url"], fields=form["fields"] | {"file": ("form", b"x")}).status
+        == 204
+    )
+    assert_classes(
+        s3,
+        "classes",
+        expected | {"copy": "STANDARD", "replaced": "ONEZONE_IA", "GLACIER": "STANDARD_IA", "form": "GLACIER_IR"},
+    )
 
 
-def transitions(account):
+def test_a_transition_changes_only_the_storage_class(account):
     s3, fleet, at = account.s3, account.fleet, {"Bucket": "cooling"}
     account.bucket("cooling", versions=True)
     account.fill("cooling", 1)
@@ -131,7 +152,8 @@ def transitions(account):
     account.assert_holds("cooling", bodies)
 
 
-def restore_object(account):
+@pytest.mark.shared
+def test_an_archived_object_counts_as_restored(account):
     s3, at = account.s3, {"Bucket": "archived", "Key": "k"}
     account.bucket("archived", versions=True)
     version = s3.put_object(**at, Body=b"x", StorageClass="DEEP_ARCHIVE")["VersionId"]
@@ -144,7 +166,7 @@ def restore_object(account):
         ({"RestoreRequest": {"Type": "SELECT"}}, "NotImplemented"),
     ):
         assert error(s3.restore_object, **at | parameters) == expected, parameters
-    assert error(account.fleet.account("outsider").s3.restore_object, **at) == "AccessDenied"
+    assert error(account.fleet.account("archived-stranger").s3.restore_object, **at) == "AccessDenied"
     assert s3.head_object(**at)["Restore"] == 'ongoing-request="false", expiry-date="Fri, 01 Jan 2100 00:00:00 GMT"'
     listed = s3.list_objects_v2(Bucket="archived", OptionalObjectAttributes=["RestoreStatus"])["Contents"]
     assert listed[0]["RestoreStatus"]["IsRestoreInProgress"] is False
@@ -154,44 +176,61 @@ def restore_object(account):
 def minio(directory):
     """Runs MinIO, and yields a client for it."""
     port, guard = reserve_ports()
-    settings = {"ROOT_USER": "source", "ROOT_PASSWORD": "source-secret", "CI_CD": "on", "UPDATE": "off", "BROWSER": "off"}
+    settings = {
+        "ROOT_USER": "source",
+        "ROOT_PASSWORD": "source-secret",
+        "CI_CD": "on",
+        "UPDATE": "off",
+        "BROWSER": "off",
+    }
     env = {f"MINIO_{name}": value for name, value in settings.items()} | {"HOME": directory}
-    command = [MINIO, "server", "--quiet", "--address", f"127.0.0.1:{port}", f"{directory}/minio"]
+    command = [require(MINIO), "server", "--quiet", "--address", f"127.0.0.1:{port}", f"{directory}/minio"]
     with guard, subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL) as server:
         try:
-            s3 = boto3.Session("source", "source-secret", region_name=NEAR).client("s3", endpoint_url=f"http://127.0.0.1:{port}")
+            s3 = connect(f"http://127.0.0.1:{port}", {"AccessKeyId": "source", "SecretAccessKey": "source-secret"})
             wait("MinIO", s3.list_buckets)
             yield s3
         finally:
             server.kill()
 
 
-def sync_from_minio(account):
+@pytest.mark.shared
+def test_rclone_copies_storage_classes_from_minio(account):
     directory = account.fleet.dir
     classes = {"usual": "STANDARD", "small": "REDUCED_REDUNDANCY", "parts": "REDUCED_REDUNDANCY"}
     bodies = {key: os.urandom(200_000 if key == "parts" else 10) for key in classes}
-    account.bucket("synced")
+    account.bucket("from-minio")
     with minio(directory) as source:
         source.create_bucket(Bucket="photos")
         for key, name in classes.items():
             source.put_object(Bucket="photos", Key=key, Body=bodies[key], StorageClass=name)
-        env = {"PATH": os.environ["PATH"], "HOME": directory}
+        env = {}
         for remote, *values in (
             ("MINIO", "s3", "Minio", source.meta.endpoint_url, "source", "source-secret"),
-            ("BULKHEAD", "s3", "Other", account.s3.meta.endpoint_url, account.key["access_key_id"], account.key["secret_access_key"]),
+            (
+                "BULKHEAD",
+                "s3",
+                "Other",
+                account.s3.meta.endpoint_url,
+                account.key["access_key_id"],
+                account.key["secret_access_key"],
+            ),
         ):
             names = ("TYPE", "PROVIDER", "ENDPOINT", "ACCESS_KEY_ID", "SECRET_ACCESS_KEY")
             env |= {f"RCLONE_CONFIG_{remote}_{name}": value for name, value in zip(names, values, strict=True)}
-        command = [RCLONE, "sync", "minio:photos", "bulkhead:synced", "--metadata", "--s3-upload-cutoff=100k", "--retries=1", "--quiet"]
-        subprocess.run(command, env=env, check=True, timeout=120)
-    account.assert_holds("synced", bodies)
-    assert_classes(account.s3, "synced", classes)
-
-
-def test_object_calls_behave_as_in_s3(fleet):
-    account = fleet.account("tenant")
-    for check in (conditional_deletes, default_settings, storage_classes, restore_object, sync_from_minio, transitions):
-        check(account)
+        command = [
+            RCLONE,
+            "sync",
+            "minio:photos",
+            "bulkhead:from-minio",
+            "--metadata",
+            "--s3-upload-cutoff=100k",
+            "--retries=1",
+            "--quiet",
+        ]
+        run_tool(*command, home=directory, env=env)
+    account.assert_holds("from-minio", bodies)
+    assert_classes(account.s3, "from-minio", classes)
 
 
 def replicas_and_copies(account, expected):
@@ -202,21 +241,34 @@ def replicas_and_copies(account, expected):
     role = account.replicate("files", "same")
     rule = s3.get_bucket_replication(Bucket="files")["ReplicationConfiguration"]["Rules"][0]
     rules = [
-        rule | {"ID": bucket, "Priority": n, "Destination": {"Bucket": f"arn:aws:s3:::{bucket}"} | ({"StorageClass": name} if name else {})}
+        rule
+        | {
+            "ID": bucket,
+            "Priority": n,
+            "Destination": {"Bucket": f"arn:aws:s3:::{bucket}"} | ({"StorageClass": name} if name else {}),
+        }
         for n, (bucket, name) in enumerate(overrides.items())
     ]
     s3.put_bucket_replication(Bucket="files", ReplicationConfiguration={"Role": role, "Rules": rules})
     assert s3.get_bucket_replication(Bucket="files")["ReplicationConfiguration"]["Rules"] == rules
     for key, name in expected.items():
         s3.put_object(Bucket="files", Key=key, Body=os.urandom(50_000 if key == "large" else 10), StorageClass=name)
-    wait("the replicas", lambda: all(s3.head_object(Bucket="files", Key=key)["ReplicationStatus"] == "COMPLETED" for key in expected))
+    wait(
+        "the replicas",
+        lambda: all(s3.head_object(Bucket="files", Key=key)["ReplicationStatus"] == "COMPLETED" for key in expected),
+    )
     for bucket, override in overrides.items():
         assert_classes(s3, bucket, {key: override or name for key, name in expected.items()})
 
     other = account.fleet.account("other")
     if other.cell() == account.cell():
         account.fleet.run("account", "move", other.id, "--to", other.other_cell())
-    allow = {"Effect": "Allow", "Principal": {"AWS": other.id}, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/*"}
+    allow = {
+        "Effect": "Allow",
+        "Principal": {"AWS": other.id},
+        "Action": "s3:GetObject",
+        "Resource": "arn:aws:s3:::files/*",
+    }
     s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
     other.bucket("copies")
     other.s3.copy_object(Bucket="copies", Key="default", CopySource="files/small")
@@ -244,7 +296,10 @@ def test_a_storage_class_stays_with_its_object(fleet):
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"])
     fleet.backup_target()
     fleet.run("backup", "start", account.id)
-    for command in (("account", "rewind", account.id, "--at", moment(), "--yes"), ("backup", "restore", account.id, "--bucket", "files")):
+    for command in (
+        ("account", "rewind", account.id, "--at", moment(), "--yes"),
+        ("backup", "restore", account.id, "--bucket", "files"),
+    ):
         for key in expected:
             s3.copy_object(Bucket="files", Key=key, CopySource=f"files/{key}", StorageClass="STANDARD")
         fleet.run(*command)

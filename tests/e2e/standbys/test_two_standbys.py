@@ -41,11 +41,16 @@ def test_the_target_of_a_move_that_is_ahead_of_the_standby_keeps_its_writes(flee
     fleet.nodes("kill", "c3")
     bodies = account.fill("photos", 1)
     move_back = ("account", "move", account.id, "--to", target)
-    wait("the kept copy to have the object", lambda: fleet.json(*move_back, "--dry-run")["progress"]["objects_copied"] == 1)
+    wait(
+        "the kept copy to have the object",
+        lambda: fleet.json(*move_back, "--dry-run")["progress"]["objects_copied"] == 1,
+    )
 
     def has_aborted():
         fleet.run(*move_back, "--wait", 0, check=False)
-        return not any(process["alive"] for process in fleet.json("node", "list") if process["name"] == "control-plane-1")
+        return not any(
+            process["alive"] for process in fleet.json("node", "list") if process["name"] == "control-plane-1"
+        )
 
     fleet.control_plane("kill")
     fleet.run("node", "start", "control-plane-1", env={"BULKHEAD_FAIL_POINT": "move-step:1"})
@@ -64,5 +69,7 @@ def test_the_target_of_a_move_that_is_ahead_of_the_standby_keeps_its_writes(flee
     wait("the decision about the target", lambda: not (found := copies()) or "has writes from cell" in str(found))
     assert copies(), "the target's copy was deleted"
     fleet.nodes("kill", "c3")
-    wait("the second failover", lambda: fleet.run("account", "failover", account.id, "--to", target, "--force", "--yes"))
+    wait(
+        "the second failover", lambda: fleet.run("account", "failover", account.id, "--to", target, "--force", "--yes")
+    )
     account.assert_holds("photos", bodies)

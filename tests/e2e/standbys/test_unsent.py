@@ -5,33 +5,13 @@ import os
 from pathlib import Path
 
 from support.fleet import compliance, read, wait
+from support.unsent import fail_over_without, merge
 
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
 
 
-def fail_over_without(fleet, account, write):
-    """Calls `write` while the standby is down, and fails over. The first cell stays down."""
-    home = account.cell()
-    fleet.caught_up()
-    fleet.nodes("kill", "c3")
-    write()
-    fleet.nodes("kill", home)
-    fleet.nodes("start", "c3")
-    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
-    wait("the standby to serve", account.s3.list_buckets)
-    return home
-
-
 def kept(fleet, account):
     return sorted((one["bucket"], one["key"]) for one in fleet.json("account", "unsent", account.id)["kept"])
-
-
-def merge(fleet, account, *more):
-    """Returns why each skipped version was skipped."""
-    done = fleet.run("account", "unsent", account.id, "--merge", "--json", *more, check=False)
-    skipped = {one["key"]: one["skipped"] for one in json.loads(done.stdout)["versions"] if one["skipped"]}
-    assert (done.returncode != 0) == bool(skipped), done.output
-    return skipped
 
 
 def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
@@ -39,14 +19,22 @@ def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
     s3, large = account.s3, os.urandom(9 << 20)
     account.bucket("worm", lock=True)
     account.bucket("plain")
-    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}, "BlockedEncryptionTypes": {"EncryptionType": ["NONE"]}}
+    rule = {
+        "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"},
+        "BlockedEncryptionTypes": {"EncryptionType": ["NONE"]},
+    }
     s3.put_bucket_encryption(Bucket="plain", ServerSideEncryptionConfiguration={"Rules": [rule]})
     s3.put_object(Bucket="plain", Key="older", Body=b"sent")
     fleet.standby(account)
     written = {}
 
     def write():
-        marks = {"ContentType": "text/x-test", "Metadata": {"m": "v"}, "Tagging": "t=v", "ObjectLockLegalHoldStatus": "ON"}
+        marks = {
+            "ContentType": "text/x-test",
+            "Metadata": {"m": "v"},
+            "Tagging": "t=v",
+            "ObjectLockLegalHoldStatus": "ON",
+        }
         written.update(s3.put_object(Bucket="worm", Key="locked", Body=large, **marks, **compliance()))
         for key in ("older", "newer"):
             s3.put_object(Bucket="plain", Key=key, Body=b"unsent")
@@ -68,8 +56,18 @@ def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
     assert kept(fleet, account) == [("late", "../k"), *plain, ("worm", "locked")]
 
     done = fleet.run("account", "unsent", account.id, "--download", "saved", "--json", check=False)
-    files = {one["key"]: one["file"] and Path(fleet.dir, one["file"]).read_bytes() for one in json.loads(done.stdout)["versions"]}
-    assert files == {"../k": b"unsent", "kms": large, "newer": b"unsent", "older": b"unsent", "sse-c": None, "locked": large}
+    files = {
+        one["key"]: one["file"] and Path(fleet.dir, one["file"]).read_bytes()
+        for one in json.loads(done.stdout)["versions"]
+    }
+    assert files == {
+        "../k": b"unsent",
+        "kms": large,
+        "newer": b"unsent",
+        "older": b"unsent",
+        "sse-c": None,
+        "locked": large,
+    }
     assert done.returncode == 1
 
     skipped = merge(fleet, account)
@@ -81,7 +79,9 @@ def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
     account.assert_holds("worm", {"locked": large})
     assert read(s3, "plain", "sse-c", **CUSTOMER_KEY) == b"unsent"
     head = s3.head_object(Bucket="worm", Key="locked")
-    shown = [head[name] for name in ("VersionId", "ContentType", "Metadata", "ObjectLockMode", "ObjectLockLegalHoldStatus")]
+    shown = [
+        head[name] for name in ("VersionId", "ContentType", "Metadata", "ObjectLockMode", "ObjectLockLegalHoldStatus")
+    ]
     assert shown == [written["VersionId"], "text/x-test", {"m": "v"}, "COMPLIANCE", "ON"]
     assert s3.get_object_tagging(Bucket="worm", Key="locked")["TagSet"] == [{"Key": "t", "Value": "v"}]
     assert len(s3.list_object_versions(Bucket="worm")["Versions"]) == 1
@@ -97,6 +97,7 @@ def test_a_deposed_cell_keeps_what_it_cannot_hand_over_until_the_operator_gives_
     def write():
         # These are the account's first writes, so its standby lacks the account's key too.
         account.fill("plain", 1, prefix="damaged")
+        fleet.wait_for_copies(account.cell())
         bodies.update(account.fill("plain", 1, size=100, prefix="whole"))
 
     home = fail_over_without(fleet, account, write)

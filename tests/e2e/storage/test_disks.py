@@ -2,25 +2,23 @@
 
 import shutil
 import threading
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support.fleet import blueprint, wait
+from support.signals import metrics
+from support.storage import SHARED_DEVICE, mount
 
-SHARED = "--shared-device"
 small_extents = blueprint(extent_bytes=16 << 20)
-
-
-def mount(fleet, name):
-    path = Path(fleet.dir, "mounts", name)
-    (path / "lost+found").mkdir(parents=True)
-    return path
 
 
 def disks(fleet, node):
     """The node's data disks, by mount point."""
-    return {Path(disk["path"]).parent: disk for disk in fleet.json("disk", "list", node)[0]["disks"] if not disk["has_index"]}
+    return {
+        Path(disk["path"]).parent: disk
+        for disk in fleet.json("disk", "list", node)[0]["disks"]
+        if not disk["has_index"]
+    }
 
 
 def states(fleet, node):
@@ -29,14 +27,16 @@ def states(fleet, node):
 
 def wait_for_copies(fleet, cell, count):
     def is_complete(node):
-        return not node["redundancy"] and sum(disk["chunks"] for disk in node["disks"] if disk["state"] == "healthy") >= count
+        return (
+            not node["redundancy"]
+            and sum(disk["chunks"] for disk in node["disks"] if disk["state"] == "healthy") >= count
+        )
 
     wait("all copies", lambda: all(map(is_complete, fleet.json("disk", "list", cell))))
 
 
 def service_gauges(fleet, node, value):
-    with urllib.request.urlopen(f"http://{fleet.addresses(node)['admin']}/metrics") as metrics:
-        lines = metrics.read().decode().splitlines()
+    lines = metrics(fleet, node).splitlines()
     return [line for line in lines if line.startswith("bulkhead_disk_in_service") and line.endswith(f" {value}")]
 
 
@@ -52,20 +52,20 @@ def check_refusals(fleet, node, other_node, used):
     alias.symlink_to(used)
     for words, reason in [
         ((node, empty), "no file system is mounted"),
-        ((node, empty / "absent", SHARED), "No such file"),
-        ((node, "relative", SHARED), "absolute"),
-        ((node, occupied, SHARED), "notes.txt"),
-        ((node, used, SHARED), "already"),
-        ((node, alias, SHARED), "not empty"),
-        ((other_node, used, SHARED), "not empty"),
-        (("c1-9", empty, SHARED), "no node c1-9"),
-        ((node, empty, SHARED, *token(fleet, "read-only")), "role"),
+        ((node, empty / "absent", SHARED_DEVICE), "No such file"),
+        ((node, "relative", SHARED_DEVICE), "absolute"),
+        ((node, occupied, SHARED_DEVICE), "notes.txt"),
+        ((node, used, SHARED_DEVICE), "already"),
+        ((node, alias, SHARED_DEVICE), "not empty"),
+        ((other_node, used, SHARED_DEVICE), "not empty"),
+        (("c1-9", empty, SHARED_DEVICE), "no node c1-9"),
+        ((node, empty, SHARED_DEVICE, *token(fleet, "read-only")), "role"),
     ]:
         assert reason in fleet.fails("disk", "add", *words), words
     assert [path.name for path in empty.iterdir()] == ["lost+found"]
     index = fleet.json("disk", "list", node)[0]["disks"][0]["path"]
-    assert "node replace" in fleet.fails("disk", "replace", node, index, "--with", empty, SHARED, "--lost")
-    assert "in service" in fleet.fails("disk", "replace", node, used, SHARED, "--lost")
+    assert "node replace" in fleet.fails("disk", "replace", node, index, "--with", empty, SHARED_DEVICE, "--lost")
+    assert "in service" in fleet.fails("disk", "replace", node, used, SHARED_DEVICE, "--lost")
 
 
 @small_extents
@@ -77,13 +77,13 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     run_file = Path(fleet.data, "run", f"{node}.json")
     process = run_file.read_text()
     for path in (first, second):
-        fleet.run("disk", "add", node, path, SHARED)
+        fleet.run("disk", "add", node, path, SHARED_DEVICE)
     check_refusals(fleet, node, f"{cell}-2", first)
     bodies, stop = account.fill("data", 40, 50_000), threading.Event()
     assert all(disk["chunks"] for disk in disks(fleet, node).values())
 
     def load():
-        while not stop.is_set():
+        while not stop.wait(0.1):
             written = account.fill("data", 3, 50_000, f"{len(bodies)}-")
             account.assert_holds("data", written)
             bodies.update(written)
@@ -99,10 +99,10 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     assert [str(first) in line for line in service_gauges(fleet, node, "0")] == [True]
     wait_for_copies(fleet, cell, len(bodies))
 
-    fleet.run("disk", "replace", node, first, SHARED)
+    fleet.run("disk", "replace", node, first, SHARED_DEVICE)
     wait_for_copies(fleet, cell, len(bodies))
     files = set((second / node).iterdir())
-    fleet.run("disk", "replace", node, second, "--with", third, SHARED)
+    fleet.run("disk", "replace", node, second, "--with", third, SHARED_DEVICE)
     assert states(fleet, node) == {first: "healthy", third: "healthy"}
     assert [str(second) in line for line in service_gauges(fleet, node, "NaN")] == [True]
     bodies |= account.fill("data", 40, 50_000, "late")
@@ -130,11 +130,11 @@ def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     nodes = [f"{cell}-{number}" for number in (1, 2, 3)]
     for node in nodes:
         for name in "abc":
-            fleet.run("disk", "add", node, mount(fleet, node + name), SHARED)
+            fleet.run("disk", "add", node, mount(fleet, node + name), SHARED_DEVICE)
     bodies = account.fill("data", 40, 50_000)
     wait_for_copies(fleet, cell, len(bodies))
 
-    fleet.run("disk", "add", nodes[1], mount(fleet, "unused"), SHARED)
+    fleet.run("disk", "add", nodes[1], mount(fleet, "unused"), SHARED_DEVICE)
     mounts, away, spare = (Path(fleet.dir, name) for name in ("mounts", "away", "spare"))
     spare.mkdir()
     # A running node serves its open files until it notices the loss, so the others could still repair from it.
@@ -145,14 +145,14 @@ def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     for node in nodes[1:]:
         fleet.run("node", "start", node)
     wait("the loss", lambda: all(set(states(fleet, node).values()) == {"missing"} for node in nodes))
-    replace = ("disk", "replace", nodes[0], mounts / f"{nodes[0]}a", "--with", spare, SHARED)
+    replace = ("disk", "replace", nodes[0], mounts / f"{nodes[0]}a", "--with", spare, SHARED_DEVICE)
     assert "last copy" in fleet.fails(*replace)
     assert "role" in fleet.fails(*replace, "--lost", *token(fleet, "operator"))
     fleet.run(*replace, "--lost")
 
     assert not mounts.exists(), "a node must not write below an unmounted mount point"
     away.rename(mounts)
-    fleet.run("disk", "add", nodes[0], mounts / f"{nodes[0]}a", SHARED, "--reuse")
+    fleet.run("disk", "add", nodes[0], mounts / f"{nodes[0]}a", SHARED_DEVICE, "--reuse")
     assert disks(fleet, nodes[0])[mounts / f"{nodes[0]}a"]["chunks"]
     wait("the return", lambda: all(set(states(fleet, node).values()) == {"healthy"} for node in nodes))
     wait_for_copies(fleet, cell, len(bodies))

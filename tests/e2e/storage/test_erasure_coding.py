@@ -7,14 +7,13 @@ from pathlib import Path
 
 from support import dedup
 from support.fleet import DEADLINE_SECONDS, blueprint, read, wait
-from storage.test_disks import SHARED, mount
-from storage.test_repair import damaged, is_unreadable
-from deduplication.test_shared_transfers import Objects, data, place
+from support.objects import Objects, data, place
+from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
 
 WAIT = ("--wait", DEADLINE_SECONDS)
 MIB = 1 << 20
 SIZES = {"chunk_bytes": MIB, "extent_bytes": 4 * MIB}
-CODED = {"base": "dev-coded", "after_seconds": 1, "grace_seconds": 10, "gets_per_second": 100_000} | SIZES
+CODED = {"base": "dev-coded", "after_seconds": 1, "gets_per_second": 100_000} | SIZES
 coded = blueprint(name="dev", **CODED)
 
 
@@ -79,7 +78,7 @@ class Cell:
     def replace_disks(self, lost, *options):
         for node, disk in lost:
             spare = mount(self.fleet, os.urandom(4).hex())
-            command = ("disk", "replace", node, disk, "--with", spare, SHARED, *options)
+            command = ("disk", "replace", node, disk, "--with", spare, SHARED_DEVICE, *options)
             # The command is refused while another node is still rebuilding its shards.
             wait("the replacement", lambda command=command: self.fleet.run(*command))
 

@@ -7,16 +7,8 @@ import shutil
 from pathlib import Path
 
 from support.fleet import DEADLINE_SECONDS, FAR, NEAR, blueprint, read, wait
-
-
-def damaged(fleet, cell=None):
-    return [(one["bucket"], one["key"], one["is_unrecoverable"]) for one in fleet.json("cell", "damaged", *filter(None, [cell]))]
-
-
-def is_unreadable(account, key):
-    """The object is listed, and a read fails without returning any bytes as its content."""
-    account.s3.head_object(Bucket="data", Key=key)
-    return isinstance(read(account.s3, "data", key), str)
+from support.signals import count_in_logs
+from support.storage import damaged, is_unreadable, repairs
 
 
 def test_a_damaged_object_is_reported_and_blocks_nothing(fleet):
@@ -36,7 +28,9 @@ def test_a_damaged_object_is_reported_and_blocks_nothing(fleet):
     assert fleet.json("backup", "list")["accounts"][0]["last"]["objects"] == 5
 
     fleet.run("node", "kill", f"{home}-1")
-    assert name in fleet.run("node", "replace", "--cell", home, "--node", 1, "--lost", "--wait", DEADLINE_SECONDS).output
+    assert (
+        name in fleet.run("node", "replace", "--cell", home, "--node", 1, "--lost", "--wait", DEADLINE_SECONDS).output
+    )
 
     assert name in fleet.fails("cell", "drain", home, "--wait", DEADLINE_SECONDS)
     assert (account.cell(), fleet.json("cell", "show", home)["accounts"]) == (other, 0)
@@ -60,7 +54,7 @@ def test_a_damaged_object_is_repaired_from_a_backup_or_a_kept_copy(fleet):
     os.rename(fleet.backups, fleet.backups + ".away")
     fleet.damage(home)
     fleet.run("account", "move", account.id, "--to", other, "--wait", 0)
-    wait("the failed search", lambda: "damaged objects will be retried" in fleet.logs())
+    wait("the failed search", lambda: count_in_logs(fleet, "damaged objects will be retried"))
     assert (damaged(fleet), account.cell()) == ([("data", "broken0", False)], home)
     os.rename(fleet.backups + ".away", fleet.backups)
     wait("the move", lambda: account.cell() == other and "done" in json.dumps(fleet.json("account", "moves")))
@@ -83,7 +77,9 @@ def test_a_standby_repairs_a_damaged_object_and_skips_one_that_it_never_had(flee
     fleet.damage(home)
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
     fleet.run("account", "regions", account.id, NEAR, FAR)
-    assert "data/broken0" in fleet.fails("account", "standby", "add", account.id, "--in", FAR, "--wait", DEADLINE_SECONDS)
+    assert "data/broken0" in fleet.fails(
+        "account", "standby", "add", account.id, "--in", FAR, "--wait", DEADLINE_SECONDS
+    )
     fleet.caught_up()
 
     fleet.damage(home, at=600_000)
@@ -135,11 +131,6 @@ def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(flee
     assert_repaired()
 
 
-def repairs(fleet):
-    """The number of chunks that the control plane has repaired."""
-    return sum(log.read_text(errors="replace").count("a damaged chunk was repaired") for log in Path(fleet.data).rglob("*.log"))
-
-
 @blueprint(nodes_per_az=3)
 def test_a_cell_of_nine_nodes_recovers_from_a_lost_az(fleet):
     account = fleet.account("a")
@@ -149,7 +140,9 @@ def test_a_cell_of_nine_nodes_recovers_from_a_lost_az(fleet):
             fleet.run("node", "kill", node["name"])
     account.bucket("data")
     bodies = account.fill("data", 20, 100_000)
-    lost, second = ([node for node in every if node.get("cell") == home and node["az"] == az] for az in ("az-b", "az-a"))
+    lost, second = (
+        [node for node in every if node.get("cell") == home and node["az"] == az] for az in ("az-b", "az-a")
+    )
     for node in lost:
         fleet.run("node", "kill", node["name"])
         shutil.rmtree(os.path.join(fleet.data, "cells", home, str(node["node"]), "data"))

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 from support.fleet import reserve_ports, wait
+from support.tools import require
 
 DAY = 86_400
 AUTHORITY_KEY = b"\xfb" * 20
@@ -58,8 +59,12 @@ def sign(signer, public_key, name, begins=-60, ends=90 * DAY):
     subject = x509.Name.from_rfc4514_string("CN=mock")
     builder = x509.CertificateBuilder(subject, subject, public_key, int.from_bytes(b"\x80" + os.urandom(8)))
     builder = builder.not_valid_before(in_seconds(begins)).not_valid_after(in_seconds(ends))
-    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name), x509.IPAddress(ip_address("127.0.0.1"))]), critical=False)
-    return builder.add_extension(x509.AuthorityKeyIdentifier(AUTHORITY_KEY, None, None), critical=False).sign(signer, hashes.SHA256())
+    builder = builder.add_extension(
+        x509.SubjectAlternativeName([x509.DNSName(name), x509.IPAddress(ip_address("127.0.0.1"))]), critical=False
+    )
+    return builder.add_extension(x509.AuthorityKeyIdentifier(AUTHORITY_KEY, None, None), critical=False).sign(
+        signer, hashes.SHA256()
+    )
 
 
 def ari_id(certificate):
@@ -74,7 +79,10 @@ class Site(contextlib.ExitStack):
         first, guard = reserve_ports()
         self.enter_context(guard)
         self.fleet, self.ports, key = fleet, iter(range(first, first + 110)), new_key()
-        self.tls = self.write("ca.crt", pem(sign(key, key.public_key(), PROXIED_HOST))), self.write("ca.key", key_pem(key))
+        self.tls = (
+            self.write("ca.crt", pem(sign(key, key.public_key(), PROXIED_HOST))),
+            self.write("ca.key", key_pem(key)),
+        )
         self.account_key = self.write("account.key", key_pem(new_key()))
 
     def write(self, name, text):
@@ -99,11 +107,37 @@ class Pebble:
 
     def __init__(self, site):
         api, dns, management = (f"127.0.0.1:{next(site.ports)}" for _ in range(3))
-        self.directory, self.challenge_port, self.hmac_key = f"https://{api}/dir", next(site.ports), base64url(os.urandom(32))
-        site.spawn("dns", ["pebble-challtestsrv", f"-dns01={dns}", f"-management={management}", "-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="])
-        config = {"listenAddress": api, "httpPort": self.challenge_port, "certificate": site.tls[0], "privateKey": site.tls[1]}
+        self.directory, self.challenge_port, self.hmac_key = (
+            f"https://{api}/dir",
+            next(site.ports),
+            base64url(os.urandom(32)),
+        )
+        site.spawn(
+            "dns",
+            [
+                require("pebble-challtestsrv"),
+                f"-dns01={dns}",
+                f"-management={management}",
+                "-defaultIPv6=",
+                "-http01=",
+                "-https01=",
+                "-tlsalpn01=",
+            ],
+        )
+        config = {
+            "listenAddress": api,
+            "httpPort": self.challenge_port,
+            "certificate": site.tls[0],
+            "privateKey": site.tls[1],
+        }
         config |= {"externalAccountBindingRequired": True, "externalAccountMACKeys": {"fleet": self.hmac_key}}
-        command = ["pebble", "-dnsserver", dns, "-config", site.write("pebble.json", json.dumps({"pebble": config}))]
+        command = [
+            require("pebble"),
+            "-dnsserver",
+            dns,
+            "-config",
+            site.write("pebble.json", json.dumps({"pebble": config})),
+        ]
         _, self.log = site.spawn("pebble", command, PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="0")
         wait("Pebble", lambda: listens(api) and listens(dns))
 
@@ -156,10 +190,14 @@ class MockRequest(QuietRequest):
         certificate = self.path.removeprefix("/renewalInfo/")
         start = -2 * DAY if certificate in self.server.urgent else 60 * DAY
         self.server.asked.add(certificate)
-        return self.reply({"suggestedWindow": {"start": in_seconds(start).isoformat(), "end": in_seconds(start + DAY).isoformat()}})
+        return self.reply(
+            {"suggestedWindow": {"start": in_seconds(start).isoformat(), "end": in_seconds(start + DAY).isoformat()}}
+        )
 
     def do_POST(self):
-        payload = json.loads(decode(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["payload"]) or "{}")
+        payload = json.loads(
+            decode(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["payload"]) or "{}"
+        )
         ca, (call, _, name), replaces = self.server, self.path[1:].partition("/"), payload.get("replaces")
         if call == "newAccount":
             return self.reply({}, headers={"Location": self.url("account")})

@@ -69,14 +69,18 @@ class Reader(io.BytesIO):
 
 def send(account, method, path, body=b"", headers=None):
     """Like an SDK, repeats the request while the cell is unavailable."""
-    response = wait("the cell", lambda: (response := request(account, method, path, body, headers)).status != 503 and response)
+    response = wait(
+        "the cell", lambda: (response := request(account, method, path, body, headers)).status != 503 and response
+    )
     if response.status != 200:
         raise Refused(": ".join(re.findall("<(?:Code|Message)>(.*?)<", response.body.decode())))
     return response
 
 
 def call(account, path, message=None, headers=None):
-    body = (send(account, "GET", path) if message is None else send(account, "POST", path, frame(message), headers)).body
+    body = (
+        send(account, "GET", path) if message is None else send(account, "POST", path, frame(message), headers)
+    ).body
     assert body == frame(body[9:]), body[:100]
     return Reader(body[9:])
 
@@ -120,7 +124,12 @@ def zeros(length):
 
 def reference(name, pieces):
     source = b"".join(map(sized, name.split("/", 1)))
-    return frame(b"\2" + source + number(pieces[0].offset) + listed([number(piece.length) + piece.fingerprint for piece in pieces]))
+    return frame(
+        b"\2"
+        + source
+        + number(pieces[0].offset)
+        + listed([number(piece.length) + piece.fingerprint for piece in pieces])
+    )
 
 
 def md5_header(data):
@@ -166,5 +175,10 @@ def get(account, bucket, keys):
 def copy(account, bucket, source, to, etags, headers=None):
     """Returns None if the objects were copied."""
     digest = hashlib.sha256("".join(f"{etag}\n" for etag in etags.values()).encode()).digest()
-    reader = call(account, f"/{bucket}?bulkhead-copy", sized(source) + sized(to) + listed([sized(name) for name in etags]) + digest, headers)
+    reader = call(
+        account,
+        f"/{bucket}?bulkhead-copy",
+        sized(source) + sized(to) + listed([sized(name) for name in etags]) + digest,
+        headers,
+    )
     return reader.outcomes(reader.text) if reader.number() else None

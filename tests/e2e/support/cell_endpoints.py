@@ -8,31 +8,14 @@ import urllib.request
 from contextlib import closing
 from pathlib import Path
 
-import boto3
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
-from botocore.credentials import Credentials
-from support.fleet import DEADLINE_SECONDS, NEAR, wait
+from support.fleet import DEADLINE_SECONDS, NEAR, read, wait
+from support.sessions import connect, credentials, keys_of
 
 NO_RETRIES = Config(retries={"total_max_attempts": 1}, signature_version="v4", read_timeout=DEADLINE_SECONDS)
-PATH_STYLE = Config(signature_version="s3v4", s3={"addressing_style": "path"})
-
-
-def tenants(fleet):
-    """Two accounts in different cells, each with a versioned bucket of its name."""
-    accounts = {name: fleet.account(name, "--apart", "pair") for name in ("near", "far")}
-    for name, account in accounts.items():
-        account.bucket(name, versions=True)
-    return accounts.values()
-
-
-def keys_of(account):
-    return {"AccessKeyId": account.key["access_key_id"], "SecretAccessKey": account.key["secret_access_key"]}
-
-
-def credentials(keys):
-    return keys["AccessKeyId"], keys["SecretAccessKey"], keys.get("SessionToken")
+S3_CONFIG = NO_RETRIES.merge(Config(signature_version="s3v4", s3={"addressing_style": "path"}))
 
 
 class Node:
@@ -41,13 +24,11 @@ class Node:
         self.addresses = fleet.addresses(self.name)
         self.config = Path(fleet.data, "cells", cell, str(number), "config.endpoint.toml")
         self.generated, self.ca = self.config.read_text(), str(Path(fleet.data, "tls", "s3-ca.crt"))
-        self.session = boto3.Session(region_name=NEAR)
 
     def client(self, keys, service="s3", tls=False):
         url = f"https://{self.addresses['endpoint-tls']}" if tls else f"http://{self.addresses['endpoint']}"
-        options = dict(zip(("aws_access_key_id", "aws_secret_access_key", "aws_session_token"), credentials(keys)))
-        options["config"] = NO_RETRIES.merge(PATH_STYLE) if service == "s3" else NO_RETRIES
-        return self.session.client(service, endpoint_url=url, verify=self.ca if tls else None, **options)
+        config = S3_CONFIG if service == "s3" else NO_RETRIES
+        return connect(url, keys, service, config=config, verify=self.ca if tls else None)
 
     def connect(self, source, tls=False):
         options = {"timeout": DEADLINE_SECONDS, "source_address": (source, 0)}
@@ -87,8 +68,33 @@ def exchange(connection, account, method, path, headers=None, body=b""):
     """Sends a request that is anonymous if `account` is None. `headers` are not signed."""
     request = AWSRequest(method, f"http://{connection.host}:{connection.port}{path}", data=body)
     if account:
-        S3SigV4Auth(Credentials(*credentials(keys_of(account))), "s3", NEAR).add_auth(request)
+        S3SigV4Auth(credentials(keys_of(account)), "s3", NEAR).add_auth(request)
     connection.request(method, path, body or None, dict(request.headers) | (headers or {}))
     response = connection.getresponse()
     response.body = response.read()
     return response
+
+
+def processes(fleet, prefix):
+    return [process for process in fleet.json("node", "list") if process["name"].startswith(prefix)]
+
+
+def clients(account, cell):
+    """One client without retries for the endpoint of each node."""
+    addresses = [node["addresses"]["endpoint"] for node in processes(account.fleet, f"{cell}-")]
+    assert len(addresses) == 3, addresses
+    return [connect(f"http://{address}", keys_of(account), config=S3_CONFIG) for address in addresses]
+
+
+def account_in_c1(fleet, name):
+    """Creates an account with a bucket of the same name. Returns the account and its clients for c1."""
+    account = fleet.account(name)
+    assert account.cell() == "c1"
+    account.bucket(name)
+    account.s3.put_object(Bucket=name, Key="k", Body=b"old")
+    return account, clients(account, "c1")
+
+
+def assert_value(nodes, bucket, value):
+    found = [read(s3, bucket, "k") for s3 in nodes]
+    assert found == [value] * len(nodes), found

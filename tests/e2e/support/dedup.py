@@ -9,8 +9,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from support.fleet import DEADLINE_SECONDS, NEAR, blueprint, wait
 
-# On a slow machine, a rewrite of packs would change the sizes that a test compares. On a fast one, the load would close the cells to new accounts.
-steady = blueprint(census_seconds=86_400, gets_per_second=100_000, extent_bytes=64 << 20)
+# On a slow machine, a rewrite of packs would change the sizes that a test compares.
+# On a fast one, the load would close the cells to new accounts.
+steady = blueprint(census_seconds=86_400, gets_per_second=100_000)
 
 
 class Response(NamedTuple):
@@ -22,7 +23,9 @@ class Response(NamedTuple):
 def request(account, method, path, body=b"", headers=None):
     """Signs a request and sends it once. `path` is percent-encoded and includes the query."""
     signed = AWSRequest(method, f"http://127.0.0.1:{account.fleet.port}{path}", headers, body)
-    S3SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "s3", NEAR).add_auth(signed)
+    S3SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "s3", NEAR).add_auth(
+        signed
+    )
     with closing(http.client.HTTPConnection("127.0.0.1", account.fleet.port, timeout=DEADLINE_SECONDS)) as connection:
         connection.request(method, path, body, dict(signed.headers))
         response = connection.getresponse()
@@ -31,7 +34,10 @@ def request(account, method, path, body=b"", headers=None):
 
 def setting(account, method, bucket, body=b""):
     """Calls `?deduplication`. Like an SDK, repeats the request while the cell is unavailable."""
-    return wait("the cell", lambda: (response := request(account, method, f"/{bucket}?deduplication", body)).status != 503 and response)
+    return wait(
+        "the cell",
+        lambda: (response := request(account, method, f"/{bucket}?deduplication", body)).status != 503 and response,
+    )
 
 
 def document(status):

@@ -18,7 +18,6 @@ import boto3
 import botocore.config
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
-
 from support.tools import REPOSITORY, run_tool, script
 
 BLUEPRINT = REPOSITORY / "blueprints" / "dev.toml"
@@ -46,6 +45,7 @@ class CommandFailed(Exception):
 def wait(what, condition, seconds=DEADLINE_SECONDS):
     """Polls until `condition` returns a true value, and returns that value. A failed request or command counts as false."""
     deadline = time.monotonic() + seconds
+    pause = 0.1
     while True:
         try:
             if last := condition():
@@ -53,7 +53,9 @@ def wait(what, condition, seconds=DEADLINE_SECONDS):
         except (BotoCoreError, ClientError, CommandFailed) as error:
             last = error
         assert time.monotonic() < deadline, f"timed out waiting for {what}; the last result was {last!r}"
-        time.sleep(0.3)
+        time.sleep(pause)
+        # Many conditions start a process, so a long wait polls less often.
+        pause = min(1.15 * pause, 1)
 
 
 def new_client(service, **options):
@@ -190,6 +192,8 @@ class Fleet:
         self.dir = tempfile.mkdtemp(prefix="fleet-")
         self.data, self.backups, self.backup_key = (os.path.join(self.dir, name) for name in ("data", "backups", "backup.key"))
         self.transcript, self.others = [], []
+        # Variables for every `bulkhead` command, and so for the servers that it starts.
+        self.env = {}
         self.uses_cell_endpoint = os.environ.get("CELL_ENDPOINT") == "1"
         # With a cell endpoint, creating the first account points these at a node of its cell.
         self.s3_address, self.endpoint_node = f"127.0.0.1:{self.port}", None
@@ -240,7 +244,7 @@ class Fleet:
     def run(self, *words, check=True, env=None):
         """Runs `bulkhead`. Returns the finished process, whose `output` has both of its streams."""
         command = [f"{self.programs}/bulkhead", "--data", self.data, *map(str, words)]
-        env = os.environ | {"PATH": self.programs + os.pathsep + os.environ["PATH"]} | (env or {})
+        env = os.environ | {"PATH": self.programs + os.pathsep + os.environ["PATH"]} | self.env | (env or {})
         streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         done = subprocess.run(command, check=False, env=env, cwd=self.dir, timeout=2 * DEADLINE_SECONDS, **streams)
         done.output = done.stdout + done.stderr
@@ -265,12 +269,15 @@ class Fleet:
     def addresses(self, process):
         return next(row["addresses"] for row in self.json("node", "list") if row["name"] == process)
 
+    def choose_endpoint(self, cell):
+        if self.uses_cell_endpoint and not self.endpoint_node:
+            self.endpoint_node = f"{cell}-3"
+            self.s3_address = self.addresses(self.endpoint_node)["endpoint"]
+
     def account(self, name, *options):
         options += ("--name", name, "--email", f"{name}@example.org", "--region", NEAR)
         created = self.json("account", "create", *options)
-        if self.uses_cell_endpoint and not self.endpoint_node:
-            self.endpoint_node = f"{created['cell']}-3"
-            self.s3_address = self.addresses(self.endpoint_node)["endpoint"]
+        self.choose_endpoint(created["cell"])
         account = Account(self, created)
         wait("the account's key", account.s3.list_buckets)
         return account
@@ -279,11 +286,13 @@ class Fleet:
         """The account that `dev up` created."""
         variables = dict(re.findall(r"^export (\w+)=(.*)$", Path(self.data, "dev.env").read_text(), re.MULTILINE))
         key = {"access_key_id": variables["AWS_ACCESS_KEY_ID"], "secret_access_key": variables["AWS_SECRET_ACCESS_KEY"]}
-        return Account(self, key | {"account_id": self.json("account", "show", "dev")["account_id"]})
+        details = self.json("account", "show", "dev")
+        self.choose_endpoint(details["cell"])
+        return Account(self, key | {"account_id": details["account_id"]})
 
-    def script(self, name, case, **options):
+    def script(self, name, *case, **options):
         """Runs a case of a program in `scripts/` that takes the arguments PROGRAMS DATA CASE."""
-        return self.dev_account().run(*script(name), self.programs, self.data, case, **options)
+        return self.dev_account().run(*script(name), self.programs, self.data, *case, **options)
 
     def loadtest(self, *words, **options):
         """Runs `bulkhead-loadtest`. Pass `--data` or `--private-cluster` to choose its fleet."""
@@ -328,16 +337,24 @@ class Fleet:
         os.mkdir(self.backups)
         self.run("backup", "target", self.backups, "--key-file", self.backup_key, "--drill-days", 0)
 
+    def wait_for_copies(self, cell, at=200_000):
+        """Returns the extents that have a chunk at this offset. The third copy is written in the background."""
+
+        def has_chunk(extent):
+            with extent.open("rb") as file:
+                return any(os.pread(file.fileno(), 64, at))
+
+        def copies():
+            extents = list(filter(has_chunk, Path(self.data, "cells", cell).rglob("*.extent")))
+            return len(extents) >= 3 and extents
+
+        return wait(f"three extents of {cell} to have a chunk at {at}", copies)
+
     def damage(self, cell, at=200_000):
         """Overwrites some bytes of the first large chunk on every node of a cell."""
-        damaged = 0
-        for extent in Path(self.data, "cells", cell).rglob("*.extent"):
+        for extent in self.wait_for_copies(cell, at):
             with extent.open("r+b") as file:
-                file.seek(at)
-                if any(file.read(64)):
-                    file.seek(at)
-                    damaged += bool(file.write(b"damage" * 8))
-        assert damaged >= 3, f"only {damaged} extents of {cell} have a chunk at {at}"
+                os.pwrite(file.fileno(), b"damage" * 8, at)
 
     def objects(self, cell):
         """The number of objects in a cell, including those of copies."""

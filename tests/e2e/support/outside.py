@@ -9,6 +9,8 @@ from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from support.tools import require
+
 # Preloaded into the fleet. Every name resolves to loopback, and the directory `no-links` refuses hard links as exFAT does.
 SHIM = r"""
 #include <dlfcn.h>
@@ -40,11 +42,20 @@ async def relay(reader, writer, port):
 
 class Outside:
     def __init__(self, stack, directory):
-        self.stack, self.ca, key, shim = stack, *(str(Path(directory, name)) for name in ("outside.crt", "outside.key", "shim.so"))
-        subprocess.run(["c++", "-xc++", "-shared", "-fPIC", "-o", shim, "-"], input=SHIM, text=True, check=True)
+        self.stack, self.ca, key, shim = (
+            stack,
+            *(str(Path(directory, name)) for name in ("outside.crt", "outside.key", "shim.so")),
+        )
+        subprocess.run(
+            [require("c++"), "-xc++", "-shared", "-fPIC", "-o", shim, "-"], input=SHIM, text=True, check=True
+        )
         flags = """-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=outside -addext basicConstraints=CA:FALSE
             -addext subjectAltName=DNS:*.outside.test,DNS:*.s3.outside.test,IP:127.0.0.1"""
-        subprocess.run(["openssl", "req", "-x509", "-keyout", key, "-out", self.ca, *flags.split()], check=True, capture_output=True)
+        subprocess.run(
+            [require("openssl"), "req", "-x509", "-keyout", key, "-out", self.ca, *flags.split()],
+            check=True,
+            capture_output=True,
+        )
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.load_cert_chain(self.ca, key)
         # The hosts that the proxy was asked for, and the ports that it allows.
@@ -52,10 +63,18 @@ class Outside:
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
         proxy = f"http://fleet:pass%40word@127.0.0.1:{self.listen(self.tunnel)}"
-        self.env = {"LD_PRELOAD": shim, "HTTPS_PROXY": proxy, "HTTP_PROXY": proxy, "NO_PROXY": "direct.outside.test", "SSL_CERT_FILE": self.ca}
+        self.env = {
+            "LD_PRELOAD": shim,
+            "HTTPS_PROXY": proxy,
+            "HTTP_PROXY": proxy,
+            "NO_PROXY": "direct.outside.test",
+            "SSL_CERT_FILE": self.ca,
+        }
 
     def listen(self, handler, **options):
-        server = asyncio.run_coroutine_threadsafe(asyncio.start_server(handler, "127.0.0.1", 0, **options), self.loop).result()
+        server = asyncio.run_coroutine_threadsafe(
+            asyncio.start_server(handler, "127.0.0.1", 0, **options), self.loop
+        ).result()
         self.stack.callback(self.loop.call_soon_threadsafe, server.close)
         return server.sockets[0].getsockname()[1]
 
@@ -64,7 +83,11 @@ class Outside:
             head = await reader.readuntil(b"\r\n\r\n")
             host, port = head.split()[1].decode().rsplit(":", 1)
             self.proxied.add(host)
-            if base64.b64encode(b"fleet:pass@word") not in head or int(port) not in self.ports or host.startswith("blocked."):
+            if (
+                base64.b64encode(b"fleet:pass@word") not in head
+                or int(port) not in self.ports
+                or host.startswith("blocked.")
+            ):
                 writer.write(b"HTTP/1.1 403 Forbidden\r\n\r\n")
                 return
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")

@@ -1,5 +1,6 @@
 """boto3 clients for both protocols of SQS. Current botocore has only a JSON model, so the query model is derived from it."""
 
+import functools
 from typing import Any
 
 import botocore.config
@@ -40,14 +41,20 @@ def use_query_protocol(model: dict[str, Any]) -> None:
             shape["value"]["locationName"] = "Value"
 
 
-def connect(endpoint: str, key: str, secret: str, protocol: str = "json") -> Any:
-    """The client sends invalid parameters too, so that the server has to refuse them."""
+@functools.cache
+def session_for(protocol: str) -> botocore.session.Session:
     session = botocore.session.Session()
-    session.set_credentials(key, secret)
     if protocol == "query":
         # The session caches the model that is changed here.
-        use_query_protocol(session.get_component("data_loader").load_service_model("sqs", "service-2", api_version=None))
+        loader = session.get_component("data_loader")
+        use_query_protocol(loader.load_service_model("sqs", "service-2", api_version=None))
+    return session
+
+
+def connect(endpoint: str, key: str, secret: str, protocol: str = "json") -> Any:
+    """The client sends invalid parameters too, so that the server has to refuse them."""
     config = botocore.config.Config(retries={"mode": "standard"}, parameter_validation=False)
-    client = session.create_client("sqs", "us-east-1", endpoint_url=endpoint, config=config)
+    keys = {"aws_access_key_id": key, "aws_secret_access_key": secret}
+    client = session_for(protocol).create_client("sqs", "us-east-1", endpoint_url=endpoint, config=config, **keys)
     assert client.meta.service_model.protocol == protocol
     return client

@@ -8,6 +8,7 @@ import ssl
 import time
 from pathlib import Path
 
+from cryptography import x509
 from support.acme_servers import (
     DAY,
     PROXIED_HOST,
@@ -22,7 +23,6 @@ from support.acme_servers import (
     proxy_to,
     sign,
 )
-from cryptography import x509
 from support.fleet import DEADLINE_SECONDS, wait
 
 
@@ -55,11 +55,15 @@ class Router:
         key, renew_at = new_key(), int(time.time() + lifetime / 2 - age) * 1000
         self.inherited = sign(key, key.public_key(), self.names[0], -age, lifetime - age)
         self.data.mkdir()
-        (self.data / "acme.pem").write_text(f"For {self.names[0]} from {self.directory}, renewed at {renew_at}\n{pem(self.inherited)}\n{key_pem(key)}")
+        (self.data / "acme.pem").write_text(
+            f"For {self.names[0]} from {self.directory}, renewed at {renew_at}\n{pem(self.inherited)}\n{key_pem(key)}"
+        )
         return self
 
     def start(self, **env):
-        self.process, self.log = self.site.spawn(self.data.name, [f"{self.site.fleet.programs}/bulkhead-router", "--config", self.config], **env)
+        self.process, self.log = self.site.spawn(
+            self.data.name, [f"{self.site.fleet.programs}/bulkhead-router", "--config", self.config], **env
+        )
         return self
 
     def stop(self):
@@ -73,7 +77,9 @@ class Router:
 
     def issued(self):
         """Waits for a certificate other than the self-signed one."""
-        return wait("a certificate", lambda: (found := self.served()) and "self signed" not in str(found.issuer) and found)
+        return wait(
+            "a certificate", lambda: (found := self.served()) and "self signed" not in str(found.issuer) and found
+        )
 
     def logs(self, pattern):
         return wait(f"{pattern} in the log", lambda: self.served() and re.search(pattern, self.log.read_text()))
@@ -86,7 +92,12 @@ def call(fleet, state_id, token=None, **swap):
     """Reads or replaces a shared state. Returns the status and the sealed state."""
     token = token or Path(fleet.data, "machine.token").read_text().strip()
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", fleet.port + 2)) as api:
-        api.request("PUT" if swap else "GET", f"/v1/acme/{state_id}", json.dumps(swap) if swap else None, {"Authorization": f"Bearer {token}"})
+        api.request(
+            "PUT" if swap else "GET",
+            f"/v1/acme/{state_id}",
+            json.dumps(swap) if swap else None,
+            {"Authorization": f"Bearer {token}"},
+        )
         response = api.getresponse()
         return response.status, json.loads(response.read() or "{}").get("sealed")
 
@@ -96,7 +107,14 @@ def test_six_routers_share_one_order_from_pebble(fleet):
         ca, names = Pebble(site), ("a.test", "b.test")
         binding = f'external_account = {{ key_id = "fleet", hmac_key_file = "{site.write("hmac.key", ca.hmac_key)}" }}'
         # The only router that the CA reaches cannot order.
-        first = Router(site, ca.directory, *reversed(names), listen=ca.challenge_port, ca_file=site.write("empty.crt", ""), more=binding).start()
+        first = Router(
+            site,
+            ca.directory,
+            *reversed(names),
+            listen=ca.challenge_port,
+            ca_file=site.write("empty.crt", ""),
+            more=binding,
+        ).start()
         wait("the first router", first.served)
         unbound = Router(site, ca.directory, *names).start()
         unbound.logs("requires external account binding")
@@ -107,7 +125,10 @@ def test_six_routers_share_one_order_from_pebble(fleet):
 
         _, sealed = call(fleet, first.state_id())
         fleet.run("control-plane", "backup", "snapshot")
-        snapshot, secret = Path(fleet.dir, "snapshot").read_bytes(), (first.data / "acme.pem").read_bytes().splitlines()[-3]
+        snapshot, secret = (
+            Path(fleet.dir, "snapshot").read_bytes(),
+            (first.data / "acme.pem").read_bytes().splitlines()[-3],
+        )
         assert sealed.encode() in snapshot
         assert secret not in snapshot + decode(sealed)
 
@@ -128,7 +149,10 @@ def test_acme_renewals_and_rate_limits(fleet):
 
 
 def renewal_information(site, ca):
-    calm, urgent, halfway = (Router(site, ca.directory, name).inherit(age * DAY) for name, age in [("calm.test", 1), ("urgent.test", 1), ("half.test", 46)])
+    calm, urgent, halfway = (
+        Router(site, ca.directory, name).inherit(age * DAY)
+        for name, age in [("calm.test", 1), ("urgent.test", 1), ("half.test", 46)]
+    )
     ca.urgent.add(ari_id(urgent.inherited))
     ca.replaced.add(ari_id(halfway.inherited))
     routers = [router.start() for router in (calm, urgent, halfway)]
@@ -138,7 +162,9 @@ def renewal_information(site, ca):
     wait("the renewals", lambda: {urgent.issued(), halfway.issued()} == set(ca.issued.values()))
     for router in routers:
         router.stop()
-    assert ca.orders == {"urgent.test": [ari_id(urgent.inherited)], "half.test": [ari_id(halfway.inherited), None]}, ca.orders
+    assert ca.orders == {"urgent.test": [ari_id(urgent.inherited)], "half.test": [ari_id(halfway.inherited), None]}, (
+        ca.orders
+    )
 
 
 def proxy(site, ca):
@@ -149,9 +175,19 @@ def proxy(site, ca):
 
 def register(site, _):
     fleet = site.fleet
-    for seen, sealed, status in [(None, "a", 204), (None, "a", 204), (None, "b", 409), ("a", "b", 204), ("a", "c", 409), ("b", "c" * 100_000, 400)]:
+    for seen, sealed, status in [
+        (None, "a", 204),
+        (None, "a", 204),
+        (None, "b", 409),
+        ("a", "b", 204),
+        ("a", "c", 409),
+        ("b", "c" * 100_000, 400),
+    ]:
         assert call(fleet, "0", seen=seen, sealed=sealed)[0] == status, (seen, status)
-    assert call(fleet, "0", token=fleet.json("token", "create", "--name", "ci", "--role", "operator")["token"]) == (403, None)
+    assert call(fleet, "0", token=fleet.json("token", "create", "--name", "ci", "--role", "operator")["token"]) == (
+        403,
+        None,
+    )
     for n in range(1, 65):
         assert call(fleet, n, seen=None, sealed="a")[0] == 204
     assert [call(fleet, n) for n in (0, 1)] == [(200, None), (200, "a")]

@@ -10,22 +10,26 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-import boto3
+import pytest
+import urllib3
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from support.fleet import NEAR, Fleet, reserve_ports, wait
+from support.acme_servers import listens
+from support.fleet import NEAR, reserve_ports, wait
 from support.outside import Outside
+from support.sessions import connect
+from support.tools import CLIENTS, REPOSITORY, require
 
-# Installed by .ci/clients.
-CLIENTS = Path.home() / ".cache/bulkhead/clients"
-GUIDE = Path(__file__).resolve().parents[3] / "docs/operators/backups.md"
+GUIDE = REPOSITORY / "docs/operators/backups.md"
 ROLE = "arn:aws:iam::123456789012:role/backups"
 
 
 def documented_policy(bucket):
-    return re.search(r"### Permissions.*?```json(.*?)```", GUIDE.read_text(), re.DOTALL)[1].replace(":::backups", f":::{bucket}")
+    return re.search(r"### Permissions.*?```json(.*?)```", GUIDE.read_text(), re.DOTALL)[1].replace(
+        ":::backups", f":::{bucket}"
+    )
 
 
 def lines(key):
@@ -41,7 +45,11 @@ class Roles:
     def is_signed(self, request):
         authorization = request.headers["authorization"]
         names = re.search("SignedHeaders=([^,]+)", authorization)[1].split(";")
-        signed = AWSRequest(request.command, f"https://{request.headers['host']}{request.path}", {name: request.headers[name] for name in names})
+        signed = AWSRequest(
+            request.command,
+            f"https://{request.headers['host']}{request.path}",
+            {name: request.headers[name] for name in names},
+        )
         signed.context["timestamp"] = request.headers["x-amz-date"]
         signer = SigV4Auth(Credentials(self.key["AccessKeyId"], self.key["SecretAccessKey"]), "sts", NEAR)
         signature = signer.signature(signer.string_to_sign(signed, signer.canonical_request(signed)), signed)
@@ -58,16 +66,26 @@ class Roles:
             "instance": lambda: request.headers["x-aws-ec2-metadata-token"] == "metadata-token",
             "container": lambda: request.headers["authorization"] == "pod-token",
             "AssumeRoleWithWebIdentity": lambda: (form["RoleArn"], form["WebIdentityToken"]) == (ROLE, "pod-token"),
-            "AssumeRole": lambda: (form["RoleArn"], form.get("ExternalId")) == (ROLE, "agreed") and self.is_signed(request),
+            "AssumeRole": lambda: (
+                (form["RoleArn"], form.get("ExternalId")) == (ROLE, "agreed") and self.is_signed(request)
+            ),
         }
         if not is_allowed[action]():
-            return 403, {}, "<ErrorResponse><Error><Code>AccessDenied</Code><Message>not trusted</Message></Error></ErrorResponse>"
+            return (
+                403,
+                {},
+                "<ErrorResponse><Error><Code>AccessDenied</Code><Message>not trusted</Message></Error></ErrorResponse>",
+            )
         self.issued.append(action)
         key = self.key | {"Expiration": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + self.seconds))}
         if not form:
             return 200, {}, json.dumps(key | {"Code": "Success", "Token": key["SessionToken"]})
         fields = "".join(f"<{name}>{value}</{name}>" for name, value in key.items())
-        return 200, {}, f"<{action}Response><{action}Result><Credentials>{fields}</Credentials></{action}Result></{action}Response>"
+        return (
+            200,
+            {},
+            f"<{action}Response><{action}Result><Credentials>{fields}</Credentials></{action}Result></{action}Response>",
+        )
 
 
 class Site:
@@ -77,15 +95,26 @@ class Site:
         self.stack, self.fleet, self.outside, self.roles = stack, fleet, Outside(stack, fleet.dir), Roles()
         self.port, guard = reserve_ports()
         stack.enter_context(guard)
-        settings = {"ROOT_USER": "store", "ROOT_PASSWORD": "store-secret", "CI_CD": "on", "UPDATE": "off", "BROWSER": "off", "DOMAIN": "s3.outside.test"}
+        settings = {
+            "ROOT_USER": "store",
+            "ROOT_PASSWORD": "store-secret",
+            "CI_CD": "on",
+            "UPDATE": "off",
+            "BROWSER": "off",
+            "DOMAIN": "s3.outside.test",
+        }
         env = {f"MINIO_{name}": value for name, value in settings.items()}
-        self.start([CLIENTS / "bin/minio", "server", "--quiet", "--address", f"127.0.0.1:{self.port}", f"{fleet.dir}/minio"], env)
+        self.start(
+            [CLIENTS / "bin/minio", "server", "--quiet", "--address", f"127.0.0.1:{self.port}", f"{fleet.dir}/minio"],
+            env,
+        )
         self.plain, self.tls = f"http://127.0.0.1:{self.port}", self.outside.tls(self.port)
-        session = boto3.Session("store", "store-secret", region_name=NEAR)
-        self.minio, self.sts = (session.client(service, endpoint_url=self.plain) for service in ("s3", "sts"))
+        keys = {"AccessKeyId": "store", "SecretAccessKey": "store-secret"}
+        self.minio = connect(self.plain, keys)
+        self.sts = connect(self.plain, keys, "sts")
 
         roles, token = self.outside.mock(self.roles), self.file("pod.token", "pod-token")
-        env = self.outside.env | {
+        fleet.env = self.outside.env | {
             "AWS_EC2_METADATA_DISABLED": "false",
             "AWS_EC2_METADATA_SERVICE_ENDPOINT": f"http://127.0.0.1:{roles}",
             "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"http://127.0.0.1:{roles}/container",
@@ -95,9 +124,7 @@ class Site:
             "AWS_ROLE_ARN": ROLE,
             "AWS_WEB_IDENTITY_TOKEN_FILE": token,
         }
-        fleet.run("dev", "down")
-        fleet.run = lambda *words, check=True: Fleet.run(fleet, *words, check=check, env=env)
-        fleet.run("dev", "up", "--uncertified", "--port", fleet.port)
+        fleet.up({})
         self.file("backup.key", os.urandom(32).hex())
         self.account = fleet.account("team")
         self.account.bucket("data")
@@ -106,7 +133,10 @@ class Site:
         self.minio.create_bucket(Bucket="open")
 
     def start(self, command, env):
-        process = subprocess.Popen(command, env=env | {"HOME": self.fleet.dir}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        require(command[0])
+        process = subprocess.Popen(
+            command, env=env | {"HOME": self.fleet.dir}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
         self.stack.callback(self.stack.enter_context(process).kill)
 
     def file(self, name, text):
@@ -115,7 +145,9 @@ class Site:
 
     def session(self, bucket):
         """Temporary credentials of MinIO that have only the documented permissions."""
-        return self.sts.assume_role(RoleArn=ROLE, RoleSessionName="test", Policy=documented_policy(bucket))["Credentials"]
+        return self.sts.assume_role(RoleArn=ROLE, RoleSessionName="test", Policy=documented_policy(bucket))[
+            "Credentials"
+        ]
 
     def target(self, url, credentials="store\nstore-secret"):
         """The command that sets a target."""
@@ -160,7 +192,14 @@ def virtual_hosts_work_with_the_documented_permissions(site):
 def roles_are_used_only_on_request(site):
     fleet, roles, url = site.fleet, site.roles, f"{site.plain}/open/fleet"
     roles.key = site.session("open")
-    for wrong in (None, "\n", "source = instance", f'role_arn = "{ROLE}"', 'source = "instance"\nsecret_access_key = "hidden"', "id\nhidden"):
+    for wrong in (
+        None,
+        "\n",
+        "source = instance",
+        f'role_arn = "{ROLE}"',
+        'source = "instance"\nsecret_access_key = "hidden"',
+        "id\nhidden",
+    ):
         assert "hidden" not in fleet.fails(*site.target(url, wrong))
     assert roles.requests == 0
 
@@ -213,17 +252,31 @@ def identity_providers_use_the_proxy(site):
     port = site.outside.tls(site.outside.mock(lambda request: paths.append(request.path) or (404, {}, "")))
     host, iam = f"issuer.outside.test:{port}", site.account.client("iam")
     site.fleet.run("setting", "set", "cell.identity-provider-hosts", host, "--bake-seconds", 0)
-    provider = wait("the setting", lambda: iam.create_open_id_connect_provider(Url=f"https://{host}", ClientIDList=["app"]))
-    trust = {"Effect": "Allow", "Principal": {"Federated": provider["OpenIDConnectProviderArn"]}, "Action": "sts:AssumeRoleWithWebIdentity"}
+    provider = wait(
+        "the setting", lambda: iam.create_open_id_connect_provider(Url=f"https://{host}", ClientIDList=["app"])
+    )
+    trust = {
+        "Effect": "Allow",
+        "Principal": {"Federated": provider["OpenIDConnectProviderArn"]},
+        "Action": "sts:AssumeRoleWithWebIdentity",
+    }
     trust["Condition"] = {"StringEquals": {f"{host}:sub": "app"}}
-    role = iam.create_role(RoleName="app", AssumeRolePolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [trust]}))["Role"]["Arn"]
+    role = iam.create_role(
+        RoleName="app", AssumeRolePolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [trust]})
+    )["Role"]["Arn"]
     now = int(time.time())
-    parts = {"alg": "RS256", "kid": "1"}, {"iss": f"https://{host}", "aud": "app", "sub": "app", "iat": now, "exp": now + 3600}, "signature"
+    parts = (
+        {"alg": "RS256", "kid": "1"},
+        {"iss": f"https://{host}", "aud": "app", "sub": "app", "iat": now, "exp": now + 3600},
+        "signature",
+    )
     token = ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in parts)
 
     def is_asked():
         with suppress(ClientError):
-            site.account.client("sts").assume_role_with_web_identity(RoleArn=role, RoleSessionName="app", WebIdentityToken=token)
+            site.account.client("sts").assume_role_with_web_identity(
+                RoleArn=role, RoleSessionName="app", WebIdentityToken=token
+            )
         return paths
 
     wait("a node to ask for the issuer's keys", is_asked)
@@ -234,17 +287,30 @@ def vault_uses_the_proxy(site):
     port, cell, vault = site.port + 1, site.account.cell(), CLIENTS / "vault/bin/vault"
     # A database driver in Vault may otherwise query cloud metadata services at startup.
     env = {"SNOWFLAKE_DISABLE_PLATFORM_DETECTION": "true", "AWS_EC2_METADATA_DISABLED": "true"}
-    env |= {"VAULT_ADDR": f"http://127.0.0.1:{port}", "VAULT_TOKEN": "root", "HOME": site.fleet.dir}
-    site.start([vault, "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", f"-dev-listen-address=127.0.0.1:{port}"], env)
+    site.start(
+        [
+            vault,
+            "server",
+            "-dev",
+            "-dev-no-store-token",
+            "-dev-root-token-id=root",
+            f"-dev-listen-address=127.0.0.1:{port}",
+        ],
+        env,
+    )
 
-    def succeeds(*words):
-        return subprocess.run([vault, *words], env=env, check=False, capture_output=True).returncode == 0
+    def post(path, **body):
+        headers = {"X-Vault-Token": "root"}
+        return urllib3.request("POST", f"http://127.0.0.1:{port}/v1/{path}", json=body, headers=headers).status
 
-    wait("Vault", lambda: succeeds("secrets", "enable", "transit"))
-    assert succeeds("write", "-f", "transit/keys/root")
+    wait("Vault", lambda: listens(f"127.0.0.1:{port}") and post("sys/mounts/transit", type="transit") == 204)
+    assert post("transit/keys/root") == 200
     entry = f'address = "https://vault.outside.test:{site.outside.tls(port)}", key = "root", token_file = "{site.file("vault.token", "root")}"'
     Path(site.fleet.data, "cells", cell, "root-keys.toml").write_text(f"[[key]]\nvault = {{ {entry} }}\n")
-    wait("Vault's key to wrap all keys", lambda: 'transit/root" at version 1 wraps all keys' in str(site.fleet.json("cell", "jobs", cell)))
+    wait(
+        "Vault's key to wrap all keys",
+        lambda: 'transit/root" at version 1 wraps all keys' in str(site.fleet.json("cell", "jobs", cell)),
+    )
     assert "vault.outside.test" in site.outside.proxied
 
 
@@ -260,7 +326,11 @@ def traces_use_tls_headers_and_the_proxy(site):
     fleet.run("node", "start", router)
     site.account.assert_holds("data", site.bodies)
     export = wait("an export", lambda: exports)[0]
-    assert (export.path, export.headers["authorization"], export.headers["x-scope-orgid"]) == ("/v1/traces", "Bearer a:b", "storage")
+    assert (export.path, export.headers["authorization"], export.headers["x-scope-orgid"]) == (
+        "/v1/traces",
+        "Bearer a:b",
+        "storage",
+    )
     assert b"bulkhead-router" in export.body and "otlp.outside.test" in site.outside.proxied
 
 
@@ -277,6 +347,7 @@ CHECKS = (
 )
 
 
+@pytest.mark.unstarted
 def test_outgoing_connections(fleet):
     with ExitStack() as stack:
         site = Site(stack, fleet)
