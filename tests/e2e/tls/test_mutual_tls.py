@@ -1,0 +1,67 @@
+"""With mutual TLS, internal listeners require a certificate from the fleet's CA, and tenants need none."""
+
+from http.client import BadStatusLine
+from pathlib import Path
+from ssl import SSLError
+
+import pytest
+from support.fleet import dev_options, wait
+from support.processes import http_request, processes, tls_client
+
+pytestmark = dev_options("--mutual-tls")
+
+PUBLIC_LISTENERS = {("router", "s3"), ("router", "console"), ("cell", "endpoint")}
+# Two on the control plane, one each on the router and the worker, and three on each of six nodes.
+INTERNAL_LISTENER_COUNT = 2 + 2 + 3 * 6
+
+
+def untrusted_clients(fleet, directory):
+    """Clients without TLS, without a certificate, and with a certificate from another CA."""
+    fleet.run("tls", "authority", "--out", directory)
+    fleet.run("tls", "issue", "--authority", directory, "--out", directory, "--name", "other", "--address", "127.0.0.1")
+    ca = Path(fleet.data, "tls/ca.crt")
+    return [None, tls_client(ca), tls_client(ca, directory / "other.crt", directory / "other.key")]
+
+
+def test_internal_listeners_accept_only_certificates_from_the_fleets_ca(fleet, account, scratch):
+    account.bucket("mutual")
+    # The small object is stored in the index, and the large one as chunks on three nodes.
+    for size in (1000, 1_000_000):
+        account.assert_holds("mutual", account.fill("mutual", 1, size))
+    for node in processes(fleet, role="cell"):
+        assert node.admin("GET", "status")["cell"] == node.cell
+
+    # The load test must reach the admin API to get this refusal.
+    refused = fleet.loadtest("certify", "--cell", account.cell(), "--data", fleet.data, check=False)
+    assert "only an empty cell can be certified" in refused.stderr
+
+    clients = untrusted_clients(fleet, scratch / "other-ca")
+    internal_listeners = 0
+    for process in processes(fleet):
+        for listener, address in process.addresses.items():
+            print(f"listener {listener} of {process.name}")
+            if (process.role, listener) in PUBLIC_LISTENERS:
+                http_request(address, "GET", "/livez")
+                continue
+
+            internal_listeners += 1
+            process.request(listener, "GET", "/livez")
+            for tls in clients:
+                with pytest.raises((BadStatusLine, ConnectionError, SSLError)):
+                    http_request(address, "GET", "/livez", tls)
+    assert internal_listeners == INTERNAL_LISTENER_COUNT
+
+    api = fleet.addresses("control-plane-1")["api"]
+    fleet.fails("status", "--endpoint", f"http://{api}")
+    fleet.run("status", "--endpoint", f"https://{api}")
+
+
+def test_status_reports_the_certificates_of_all_processes(fleet):
+    # Workers do not report their certificates.
+    expected = sum(process.role != "worker" for process in processes(fleet))
+
+    def complete_report():
+        report = fleet.json("status").get("tls")
+        return report and report["processes"] == expected and report["unknown"] == [] and report
+
+    assert wait("all processes to report", complete_report)["expiring"] == []
