@@ -1,20 +1,20 @@
-//! Serves the files of the `web` directory, which `build.rs` embeds in the program.
+//! Serves the files of the `web` directory, which the `bulkhead` executable embeds and passes in.
 
 use crate::{error::Failure, headers, origin::Origin};
 use axum::{body::Body, response::Response};
 use http::{Method, StatusCode, header, request::Parts};
 
-struct Asset {
-    path: &'static str,
-    etag: &'static str,
-    plain: &'static [u8],
-    gzip: &'static [u8],
+/// A file that the console serves.
+pub struct Asset {
+    /// The path below `/assets/`.
+    pub path: &'static str,
+    pub etag: &'static str,
+    pub plain: &'static [u8],
+    pub gzip: &'static [u8],
 }
 
-static ASSETS: &[Asset] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
-
-pub fn serve(path: &str, request: &Parts, s3: &Origin) -> Result<Response, Failure> {
-    let asset = ASSETS.iter().find(|asset| asset.path == path);
+pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Result<Response, Failure> {
+    let asset = assets.iter().find(|asset| asset.path == path);
     let asset = asset.ok_or_else(|| Failure::not_found("the console has no such file"))?;
     let response = Response::builder()
         .header(header::ETAG, asset.etag)

@@ -16,6 +16,7 @@ mod slots;
 mod sso;
 mod zip;
 
+pub use assets::Asset;
 pub use config::ConsoleConfig;
 pub use endpoints::EndpointLookup;
 pub use origin::S3Ports;
@@ -64,6 +65,7 @@ pub enum StartError {
 /// Handles the requests of the console's listener.
 pub struct Console {
     config: ConsoleConfig,
+    assets: &'static [Asset],
     s3: S3Handler,
     s3_ports: S3Ports,
     endpoints: endpoints::Endpoints,
@@ -86,9 +88,15 @@ impl Console {
     ///
     /// # Errors
     /// When a client secret or the system's CA certificates cannot be read.
-    pub fn new(env: &Env, config: &ConsoleConfig, backends: Backends<'_>) -> Result<Self, StartError> {
+    pub fn new(
+        env: &Env,
+        config: &ConsoleConfig,
+        assets: &'static [Asset],
+        backends: Backends<'_>,
+    ) -> Result<Self, StartError> {
         Ok(Self {
             config: config.clone(),
+            assets,
             operator: operator::Forwarder::new(backends.control_plane, backends.wire),
             providers: sso::Providers::new(&config.providers, env.clock.clone())?,
             downloads: zip::Downloads::new(env.clone(), backends.s3.clone()),
@@ -113,8 +121,12 @@ impl Console {
         let s3_origin = origin::of_s3(&Origin::of_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
         let segments: Vec<&str> = head.uri.path().split('/').skip(1).collect();
         match (&head.method, segments.as_slice()) {
-            (&Method::GET | &Method::HEAD, ["" | "callback"]) => assets::serve("index.html", &head, &s3_origin),
-            (&Method::GET | &Method::HEAD, ["assets", path @ ..]) => assets::serve(&path.join("/"), &head, &s3_origin),
+            (&Method::GET | &Method::HEAD, ["" | "callback"]) => {
+                assets::serve(self.assets, "index.html", &head, &s3_origin)
+            }
+            (&Method::GET | &Method::HEAD, ["assets", path @ ..]) => {
+                assets::serve(self.assets, &path.join("/"), &head, &s3_origin)
+            }
             (&Method::GET, ["api", "config"]) => Ok(Json(self.public_config(&head, &s3_origin)).into_response()),
             (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
             (&Method::POST, ["api", "endpoints"]) => self.endpoints.list(&self.s3, head, body).await,

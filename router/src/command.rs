@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use anyhow::Context as _;
+use bulkhead_console::Asset;
 use bulkhead_service::{
     Env, config, open_files, shutdown,
     telemetry::{self, Identity},
@@ -19,20 +20,20 @@ pub struct Arguments {
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
-pub async fn main() -> ExitCode {
+pub async fn run(console_assets: &'static [Asset]) -> ExitCode {
     match Arguments::parse().config.file::<Config>() {
-        Ok(file) => shutdown::exit_code("bulkhead-router", run(file).await),
+        Ok(file) => shutdown::exit_code("bulkhead-router", serve(file, console_assets).await),
         Err(done) => done,
     }
 }
 
-async fn run(file: &Path) -> anyhow::Result<()> {
+async fn serve(file: &Path, console_assets: &'static [Asset]) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     let env = Env::system();
     let identity = Identity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;
-    let started = crate::start(env, &config, telemetry.metrics()).await?;
+    let started = crate::start(env, &config, telemetry.metrics(), console_assets).await?;
     shutdown::requested().await.context("waiting for a signal")?;
     started.stop().await;
     telemetry.shutdown().await;

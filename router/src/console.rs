@@ -2,7 +2,7 @@
 
 use crate::{Router, StartError, config::Config, phases};
 use axum::body::Body;
-use bulkhead_console::{Backends, Console, EndpointLookup, S3Handler, S3Ports};
+use bulkhead_console::{Asset, Backends, Console, EndpointLookup, S3Handler, S3Ports};
 use bulkhead_service::{
     client::{Client, Endpoints},
     config::read_token,
@@ -16,6 +16,7 @@ use std::{convert::Infallible, sync::Arc};
 pub async fn start(
     router: Arc<Router>,
     config: &Config,
+    assets: &'static [Asset],
     s3_ports: S3Ports,
     certificates: Option<&Public>,
     wire: &Wire,
@@ -28,7 +29,7 @@ pub async fn start(
     });
     let endpoints = endpoint_lookup(config, wire)?;
     let backends = Backends { s3, s3_ports, endpoints, control_plane: &config.control_plane, wire };
-    let console = Arc::new(Console::new(&env, settings, backends)?);
+    let console = Arc::new(Console::new(&env, settings, assets, backends)?);
     let proxies = config.trusted_proxies.clone();
     let handler = tower::service_fn(move |request| {
         let response = Arc::clone(&console).serve(proxies.name_client(request));

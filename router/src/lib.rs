@@ -21,7 +21,7 @@ pub mod routing;
 pub mod upstream;
 
 use acme::Acme;
-use bulkhead_console::S3Ports;
+use bulkhead_console::{Asset, S3Ports};
 use bulkhead_model::{RoutingTable, api::control_plane::Process};
 use bulkhead_service::{
     Env,
@@ -176,12 +176,22 @@ impl Started {
 ///
 /// # Errors
 /// When a file it needs cannot be read or an address cannot be bound.
-pub fn start(env: Env, config: &Config, metrics: Metrics) -> BoxFuture<'_, Result<Started, StartError>> {
+pub fn start<'a>(
+    env: Env,
+    config: &'a Config,
+    metrics: Metrics,
+    console_assets: &'static [Asset],
+) -> BoxFuture<'a, Result<Started, StartError>> {
     // Boxed, the future is compiled once here and not in every program that polls it.
-    begin(env, config, metrics).boxed()
+    begin(env, config, metrics, console_assets).boxed()
 }
 
-async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, StartError> {
+async fn begin(
+    env: Env,
+    config: &Config,
+    metrics: Metrics,
+    console_assets: &'static [Asset],
+) -> Result<Started, StartError> {
     let wire = Wire::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
     let client = Client::new(Some(&token), wire.client());
@@ -215,7 +225,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
         http: (!redirect).then_some(s3.address.port()),
         https: s3_tls.as_ref().map(|running| running.address.port()),
     };
-    let console = console::start(Arc::clone(&router), config, s3_ports, public.as_ref(), &wire).await?;
+    let console = console::start(Arc::clone(&router), config, console_assets, s3_ports, public.as_ref(), &wire).await?;
     let waits = admin::waits(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
     let admin =

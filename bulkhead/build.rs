@@ -1,4 +1,6 @@
-//! Compresses the files in `web` and writes the table that `src/assets.rs` includes.
+//! Compresses the web console's files and writes the table that `src/main.rs` includes.
+//!
+//! The executable embeds them, so that editing one recompiles no library.
 
 use flate2::{Compression, write::GzEncoder};
 use std::{
@@ -8,8 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const WEB: &str = "web";
-const STYLES: &str = "web/styles/all.css";
+const WEB: &str = "../console/web";
+const STYLES: &str = "../console/web/styles/all.css";
 /// Operators must be able to read the runbooks without access to the internet.
 const RUNBOOKS: &str = "../docs/operators/runbooks.md";
 
