@@ -16,16 +16,13 @@ use bulkhead_cell_admission::{
     rates::{Limiter, exchange::Lending},
 };
 use bulkhead_cell_chunks::{
-    ChunkStore, LocalConfig, Opener, Topology,
-    disk::FaultyDisk,
+    ChunkStore, LocalConfig, Topology,
     peer::{self, PeerClient},
 };
+use bulkhead_cell_chunks::{Opener, disk::FaultyDisk};
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
 use bulkhead_cell_jobs::{
-    Context, Jobs, Runner, coding, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
-    log_delivery::LogDelivery, named_keys::KeepNamedKeys, old_objects::EncryptOldObjects, outbox::Outbox,
-    pace::Tenants, packs::RewritePacks, purge::Purges, rewind::Rewinds, root_keys::KeepRootKeys, start_room::StartRoom,
-    usage::KeepUsage, webhooks::Webhooks,
+    Context, Jobs, Runner, coding, figures::Figures, pace::Tenants, purge::Purges, start_room::StartRoom,
 };
 use bulkhead_cell_limits::ROUTER_TIMEOUT;
 use bulkhead_cell_ops::{NodeContext, encryption::start, faults::FaultInjector, journal::Journals, names::Names};
@@ -35,7 +32,10 @@ use bulkhead_model::{
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
-use bulkhead_replica::{Machine, MemoryDisk, Replica, ReplicaConfig};
+#[cfg(debug_assertions)]
+#[cfg(debug_assertions)]
+use bulkhead_replica::{Machine, MemoryDisk};
+use bulkhead_replica::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -73,6 +73,7 @@ pub enum StartError {
 }
 
 /// The disks of a node in a simulation.
+#[cfg(debug_assertions)]
 #[derive(Clone)]
 pub struct SimulatedDisks {
     pub index: MemoryDisk,
@@ -82,6 +83,10 @@ pub struct SimulatedDisks {
     /// Replaces the index's state machine, to imitate an older build.
     pub machine: Option<Arc<dyn Machine>>,
 }
+
+/// Release builds have no simulated disks.
+#[cfg(not(debug_assertions))]
+enum SimulatedDisks {}
 
 /// A running node.
 pub struct Node {
@@ -105,6 +110,7 @@ impl Node {
     }
 
     /// As [`Node::start`], on a [simulated machine](bulkhead_service::simulated).
+    #[cfg(debug_assertions)]
     pub fn simulate(config: Config, env: Env, disks: SimulatedDisks) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::begin(config, env, Metrics::detached(), Some(disks)).boxed()
     }
@@ -285,7 +291,7 @@ pub fn chunk_store(node: NodeId, sizes: &Sizes) -> LocalConfig {
 /// Opens the index and the chunk store, even when the disk is full. Space for the next start is to be reserved once they are open.
 async fn open_stores(
     config: &Config,
-    simulated: Option<SimulatedDisks>,
+    #[cfg_attr(not(debug_assertions), expect(unused_variables))] simulated: Option<SimulatedDisks>,
     wire: &Wire,
     env: &Env,
 ) -> Result<(Replica, ChunkStore, Option<StartRoom>), StartError> {
@@ -294,16 +300,20 @@ async fn open_stores(
     let machine = Arc::new(Index::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
     let client = || Client::new(Some(&config.peer_token), wire.client());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
+    #[cfg(debug_assertions)]
     if let Some(disks) = simulated {
         let machine = disks.machine.clone().unwrap_or(machine);
         let replica = Replica::open_simulated(replica, machine, env.clone(), &disks.index, client()).await?;
         let local = disks::simulate(config, local, disks, env).await?;
         return Ok((replica, ChunkStore::new(local, peers, env.clone()), None));
     }
-    let start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
+    let mut start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
     start_room.use_if_full();
     redundancy::check_or_record(&config.file.data, &replica.dir, config.blueprint.erasure())?;
     let replica = Replica::open(replica, machine, env.clone()).await?;
+    if config.blueprint.is_dev() {
+        start_room.scale_with(replica.clone());
+    }
     let chunks = ChunkStore::new(disks::open(config, local, env).await?, peers, env.clone());
     Ok((replica, chunks, Some(start_room)))
 }
@@ -312,31 +322,15 @@ async fn open_stores(
 fn with_journals(cell: NodeContext, config: &Config, jobs: &Runner) -> Result<NodeContext, StartError> {
     let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key));
     journals.access.refresh(&cell.index.local())?;
-    let NodeContext { index, settings, env, .. } = cell.clone();
-    jobs.start(KeepJournals { journals: Arc::clone(&journals), index, settings, tasks: env.tasks });
-    jobs.start(LogDelivery::new(cell.clone(), Arc::clone(&journals), config.file.region.clone()));
+    bulkhead_cell_jobs::start_journal_jobs(&cell, &journals, &config.file.region, jobs);
     Ok(NodeContext { journals: Some(journals), ..cell })
 }
 
 /// Coding starts first, because other jobs may read coded chunks.
 fn start_jobs(cell: &NodeContext, config: &Config, maintenance: Jobs, jobs: &Runner) {
     coding::start(&maintenance.cx, config.file.node, cell.raw_budget, config.blueprint.capacity.bytes_per_second, jobs);
-    start_jobs_of_calls(cell, config, jobs);
+    bulkhead_cell_jobs::start_request_jobs(cell, (config.file.root_keys(), config.cell_key), maintenance.census, jobs);
     maintenance.start(jobs);
-}
-
-/// Starts the jobs that finish what calls leave, and those that keep their keys.
-fn start_jobs_of_calls(cell: &NodeContext, config: &Config, jobs: &Runner) {
-    let NodeContext { index, names, keyring, env, .. } = cell.clone();
-    jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
-    jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
-    jobs.start(Rewinds::new(index.clone(), names.clone(), env.clone()));
-    jobs.start(Outbox::new(index.clone(), names, env.clone()));
-    jobs.start(KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
-    jobs.start(KeepRootKeys::new(keyring, (config.file.root_keys(), config.cell_key), index, env));
-    jobs.start(EncryptOldObjects::new(cell.clone()));
-    jobs.start(RewritePacks::new(cell.clone(), Duration::from_secs(config.blueprint.background.census_seconds)));
-    jobs.start(Webhooks::new(cell.clone()));
 }
 
 /// The jobs that maintain the node's data.

@@ -33,16 +33,18 @@ struct Round {
 ///
 /// # Errors
 /// See [`PutError`].
-pub(super) async fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> Result<(), PutError> {
-    let mut round = Round::begin(shared, chunk, deadline);
-    match timeout_at(deadline, round.until_durable()).await {
-        Ok(Ok(())) => {
-            round.leave().await;
-            Ok(())
+pub(super) fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> BoxFuture<'_, Result<(), PutError>> {
+    Box::pin(async move {
+        let mut round = Round::begin(shared, chunk, deadline);
+        match timeout_at(deadline, round.until_durable()).await {
+            Ok(Ok(())) => {
+                round.leave().await;
+                Ok(())
+            }
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(PutError::Deadline),
         }
-        Ok(Err(error)) => Err(error),
-        Err(_) => Err(PutError::Deadline),
-    }
+    })
 }
 
 impl Round {

@@ -22,7 +22,7 @@ use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
 use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
 use bulkhead_service::Env;
 use bytes::Bytes;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     ops::Range,
     sync::{
@@ -159,14 +159,21 @@ impl ChunkStore {
     ///
     /// # Errors
     /// As [`Self::get`].
-    pub async fn get_parts(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Vec<Bytes>, GetError> {
-        self.count_operation();
-        let Some(layouts) = self.shared.layouts.get() else {
-            return super::get::get(&self.shared, id, range, deadline).await.map(|bytes| vec![bytes]);
-        };
-        // Boxed, so that the future stays small in cells that do not code.
-        let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();
-        tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::Deadline))
+    pub fn get_parts(
+        &self,
+        id: ChunkId,
+        range: Range<u32>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Vec<Bytes>, GetError>> {
+        Box::pin(async move {
+            self.count_operation();
+            let Some(layouts) = self.shared.layouts.get() else {
+                return super::get::get(&self.shared, id, range, deadline).await.map(|bytes| vec![bytes]);
+            };
+            // Boxed, so that the future stays small in cells that do not code.
+            let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();
+            tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::Deadline))
+        })
     }
 
     /// The store of this node's own chunks.

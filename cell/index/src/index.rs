@@ -13,6 +13,7 @@ use super::{
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
 use bulkhead_replica::{ProposeError, ReadError, Replica};
 use bulkhead_service::Env;
+use bytes::Bytes;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -106,9 +107,17 @@ impl IndexHandle {
     /// # Errors
     /// [`SubmitError`] says whether the command may have been executed.
     pub async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Outcome, SubmitError> {
-        let command = format::encode(&envelope).into();
-        let outcome = self.replica.propose(command, deadline).await?;
-        format::decode(&outcome).map_err(|error| SubmitError::Unknown(error.to_string()))
+        let outcome = self.replica.propose(Self::encode(&envelope), deadline).await?;
+        Self::decode(&outcome)
+    }
+
+    // Inside the `async fn`, the code for all commands and outcomes would be compiled in every crate that awaits it.
+    fn encode(envelope: &Envelope) -> Bytes {
+        format::encode(envelope).into()
+    }
+
+    fn decode(outcome: &[u8]) -> Result<Outcome, SubmitError> {
+        format::decode(outcome).map_err(|error| SubmitError::Unknown(error.to_string()))
     }
 
     /// A view that includes everything acknowledged before this call, on any node.

@@ -41,6 +41,7 @@ use bulkhead_cell_index::{
     index::{IndexHandle, Origin, SubmitError},
 };
 use bulkhead_cell_limits::USED_PERCENT_MAX;
+use bulkhead_cell_ops::{NodeContext, journal::Journals};
 use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawBudget};
 use bulkhead_replica::{ReadError, StoreError};
 pub use bulkhead_service::jobs::{Job, Progress, Runner};
@@ -100,6 +101,29 @@ impl Jobs {
         runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity, raw_budget));
         runner.start(lifecycle::Passes::new(cx, days, node));
     }
+}
+
+/// Starts the jobs that finish the work of requests and maintain encryption keys.
+///
+/// `key_source` is the file of root keys and the cell key. `census` is the pause between two censuses.
+pub fn start_request_jobs(cell: &NodeContext, key_source: (PathBuf, [u8; 32]), census: Duration, runner: &Runner) {
+    let NodeContext { index, names, keyring, env, .. } = cell.clone();
+    runner.start(usage::KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
+    runner.start(key_uses::RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
+    runner.start(rewind::Rewinds::new(index.clone(), names.clone(), env.clone()));
+    runner.start(outbox::Outbox::new(index.clone(), names, env.clone()));
+    runner.start(named_keys::KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
+    runner.start(root_keys::KeepRootKeys::new(keyring, key_source, index, env));
+    runner.start(old_objects::EncryptOldObjects::new(cell.clone()));
+    runner.start(packs::RewritePacks::new(cell.clone(), census));
+    runner.start(webhooks::Webhooks::new(cell.clone()));
+}
+
+/// Starts the jobs that maintain the node's request journals and deliver access logs.
+pub fn start_journal_jobs(cell: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &Runner) {
+    let NodeContext { index, settings, env, .. } = cell.clone();
+    runner.start(journals::KeepJournals { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
+    runner.start(log_delivery::LogDelivery::new(cell.clone(), Arc::clone(journals), region.to_owned()));
 }
 
 /// A runner whose yielding jobs slow down while tenants use most of the node.

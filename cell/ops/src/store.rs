@@ -28,7 +28,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture};
 use std::{ops::Range, sync::Arc};
 
 /// A request body that is durable in chunks, or small enough to be part of the command that commits it.
@@ -105,46 +105,51 @@ pub(super) fn check_room(cell: &NodeContext) -> Result<(), OpError> {
     if cell.chunks.is_room_scarce() { Err(OpError::DiskFull) } else { Ok(()) }
 }
 
-pub(super) async fn put_chunk(
-    cell: &NodeContext,
-    caller: &Caller,
+pub(super) fn put_chunk<'a>(
+    cell: &'a NodeContext,
+    caller: &'a Caller,
     account: AccountId,
     id: ChunkId,
     bytes: Bytes,
-) -> Result<(), OpError> {
-    let blob_bytes = u64::from(id.index) * u64::from(cell.cut.chunk_bytes) + bytes.len() as u64;
-    cell.admit_raw(caller, WriteKind::InProgress, blob_bytes)?;
-    let _held = caller.stage(Cost::of_written(bytes.len() as u64)).await?;
-    tokio::select! {
-        biased;
-        put = cell.chunks.put(id, account, bytes, cell.chunk_deadline()) => Ok(put?),
-        // Without a quorum nothing can be committed.
-        () = cell.index.replica().quorum_lost() => Err(OpError::NoQuorum),
-    }
+) -> BoxFuture<'a, Result<(), OpError>> {
+    Box::pin(async move {
+        let blob_bytes = u64::from(id.index) * u64::from(cell.cut.chunk_bytes) + bytes.len() as u64;
+        cell.admit_raw(caller, WriteKind::InProgress, blob_bytes)?;
+        let _held = caller.stage(Cost::of_written(bytes.len() as u64)).await?;
+        tokio::select! {
+            biased;
+            put = cell.chunks.put(id, account, bytes, cell.chunk_deadline()) => Ok(put?),
+            // Without a quorum nothing can be committed.
+            () = cell.index.replica().quorum_lost() => Err(OpError::NoQuorum),
+        }
+    })
 }
 
 /// Stores `body` under a new blob id. Its chunks are garbage until a command refers to them.
-pub(super) async fn take(
-    cell: &NodeContext,
-    caller: &Caller,
+pub(super) fn take<'a>(
+    cell: &'a NodeContext,
+    caller: &'a Caller,
     account: AccountId,
     cut: ChunkingPolicy,
-    key: Option<&DataKey>,
+    key: Option<&'a DataKey>,
     body: Body,
-) -> Result<StoredBody, OpError> {
-    check_room(cell)?;
-    let len = body.len.unwrap_or(cut.chunk_bytes.into());
-    if cut.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
-        cell.admit_raw(caller, WriteKind::New, len)?;
-    }
-    let lease = cell.index.lease_blob(caller.deadline).await?;
-    let blob = lease.blob();
-    let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes).boxed();
-    let budget = cell.budgets.incoming.of(caller.account);
-    let cipher = key.map(|key| Box::new(key.cipher(blob)));
-    let mut body = caller.before_commit(ingest(body, cut, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
-    body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
-    Ok(StoredBody { lease, body, chunk_bytes: cut.chunk_bytes })
+) -> BoxFuture<'a, Result<StoredBody, OpError>> {
+    Box::pin(async move {
+        check_room(cell)?;
+        let len = body.len.unwrap_or(cut.chunk_bytes.into());
+        if cut.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
+            cell.admit_raw(caller, WriteKind::New, len)?;
+        }
+        let lease = cell.index.lease_blob(caller.deadline).await?;
+        let blob = lease.blob();
+        let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes);
+        let budget = cell.budgets.incoming.of(caller.account);
+        let cipher = key.map(|key| Box::new(key.cipher(blob)));
+        let mut body =
+            caller.before_commit(ingest(body, cut, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
+        body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
+        Ok(StoredBody { lease, body, chunk_bytes: cut.chunk_bytes })
+    })
 }
 
 /// Bytes `range` of an object, as a response body. Returns once the first slice is read.
@@ -177,57 +182,61 @@ pub(super) async fn copy(
         .boxed())
 }
 
-async fn read_within(
-    cell: &NodeContext,
-    caller: &Caller,
-    view: &IndexView,
+fn read_within<'a>(
+    cell: &'a NodeContext,
+    caller: &'a Caller,
+    view: &'a IndexView,
     content: Content,
     range: Range<u64>,
     budget: Budget,
-) -> Result<ReadStream, OpError> {
-    let Content { layout, manifest, len, key } = content;
-    let segments = match layout {
-        Layout::Inline(blob) => {
-            let mut body = view.inline_body(blob)?;
-            if let Some(key) = key {
-                body = decrypt_inline(&key, blob, len, body)?;
+) -> BoxFuture<'a, Result<ReadStream, OpError>> {
+    Box::pin(async move {
+        let Content { layout, manifest, len, key } = content;
+        let segments = match layout {
+            Layout::Inline(blob) => {
+                let mut body = view.inline_body(blob)?;
+                if let Some(key) = key {
+                    body = decrypt_inline(&key, blob, len, body)?;
+                }
+                let slice = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(body.len());
+                return Ok(download_body::of_bytes(body.slice(slice(range.start)..slice(range.end))));
             }
-            let slice = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(body.len());
-            return Ok(download_body::of_bytes(body.slice(slice(range.start)..slice(range.end))));
-        }
-        Layout::Segments(segments) => segments,
-    };
-    // The first slice may have to wait for memory.
-    caller.park();
-    let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origins)).unzip();
-    let runs = manifest::runs(&segments, manifest.as_deref(), &origins.unwrap_or_default(), range.clone());
-    let are_short =
-        manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
-    let (slice_bytes, ahead) =
-        if are_short { (SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD) } else { (READ_SLICE_BYTES, READ_AHEAD_SLICES) };
-    let slices = runs.into_iter().flat_map(move |Run { source, offset, len }| {
-        // Zeros are sliced like a blob, but never read.
-        let zeros = Segment { blob: 0.into(), len, chunk_bytes: slice_bytes };
-        let slices =
-            Slices::new(vec![source.map_or(zeros, |source| source.segment)], offset..offset + len, slice_bytes);
-        slices.map(move |slice| (slice, source.map(|source| source.origin)))
-    });
-    let reader = Arc::new((cell.clone(), caller.clone(), secret));
-    let reads = slices.map(move |(slice, origin)| {
-        let (reader, len) = (Arc::clone(&reader), slice.range.end - slice.range.start);
-        let read = async move {
-            let (cell, caller, secret) = &*reader;
-            match origin {
-                Some(origin) => read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await,
-                None => caller
-                    .stage(Cost::of_read(len.into()))
-                    .await
-                    .map(|_held| vec![Bytes::from(vec![0_u8; len as usize])]),
-            }
+            Layout::Segments(segments) => segments,
         };
-        (len, read.boxed())
-    });
-    download_body::open(reads, ahead, budget, &cell.env.tasks).boxed().await
+        // The first slice may have to wait for memory.
+        caller.park();
+        let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origins)).unzip();
+        let runs = manifest::runs(&segments, manifest.as_deref(), &origins.unwrap_or_default(), range.clone());
+        let are_short =
+            manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
+        let (slice_bytes, ahead) =
+            if are_short { (SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD) } else { (READ_SLICE_BYTES, READ_AHEAD_SLICES) };
+        let slices = runs.into_iter().flat_map(move |Run { source, offset, len }| {
+            // Zeros are sliced like a blob, but never read.
+            let zeros = Segment { blob: 0.into(), len, chunk_bytes: slice_bytes };
+            let slices =
+                Slices::new(vec![source.map_or(zeros, |source| source.segment)], offset..offset + len, slice_bytes);
+            slices.map(move |slice| (slice, source.map(|source| source.origin)))
+        });
+        let reader = Arc::new((cell.clone(), caller.clone(), secret));
+        let reads = slices.map(move |(slice, origin)| {
+            let (reader, len) = (Arc::clone(&reader), slice.range.end - slice.range.start);
+            let read = async move {
+                let (cell, caller, secret) = &*reader;
+                match origin {
+                    Some(origin) => {
+                        read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await
+                    }
+                    None => caller
+                        .stage(Cost::of_read(len.into()))
+                        .await
+                        .map(|_held| vec![Bytes::from(vec![0_u8; len as usize])]),
+                }
+            };
+            (len, read.boxed())
+        });
+        download_body::open(reads, ahead, budget, &cell.env.tasks).boxed().await
+    })
 }
 
 /// `key` is the secret and the origin of an encrypted blob.

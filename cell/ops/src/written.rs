@@ -76,7 +76,7 @@ impl Destination<'_> {
         let Some(key) = key.filter(|_| deduplicates) else { return self.store_whole(body).await };
         store::check_room(cell)?;
         let (blobs, previous) = (Blobs::new(cell, caller, target.bucket.owner, key.secret()), self.previous()?);
-        caller.before_commit(dedup::store(&blobs, body, previous, self.weight_max()).boxed()).await
+        caller.before_commit(dedup::store(&blobs, body, previous, self.weight_max())).await
     }
 
     /// Copies bytes `range` of an object, by reference if possible.

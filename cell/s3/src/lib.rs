@@ -56,6 +56,7 @@ use bulkhead_cell_limits::{QUERIES_READ_MAX, REGION_BYTES_KEPT_MAX, queue_reques
 use bulkhead_cell_ops::{NodeContext, budget::Budget, issuers::Issuers, policies::ParsedPolicies};
 use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCH};
 use bulkhead_s3::{Body, Call};
+#[cfg(debug_assertions)]
 use bulkhead_service::flaw::{self, Strike};
 use bulkhead_service::http::Boxed;
 use bytes::Bytes;
@@ -157,10 +158,21 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let front = Arc::clone(&self.0);
         let (head, body) = request.into_parts();
         let body = (!body.is_end_stream()).then(|| body.map_err(Into::into).boxed());
-        Box::pin(async move { Ok(front.serve(head, body).await) })
+        self.respond(head, body)
+    }
+}
+
+impl Service {
+    /// Not generic, so that the request path is compiled in this crate and not in each caller.
+    fn respond(
+        &self,
+        head: http::request::Parts,
+        body: Option<Incoming>,
+    ) -> BoxFuture<'static, Result<Response<ResponseBody>, Infallible>> {
+        let api = Arc::clone(&self.0);
+        Box::pin(async move { Ok(api.serve(head, body).await) })
     }
 }
 
@@ -192,6 +204,7 @@ impl S3Api {
     /// Handles a request. The only place that knows the order of the steps.
     async fn run(&self, cx: &mut Context) -> Result<Answer, Error> {
         self.has_quorum()?;
+        #[cfg(debug_assertions)]
         match flaw::strikes(&cx.head.method).await {
             Some(Strike::Failure) => return Err(Code::InternalError.into()),
             Some(Strike::NotFound) => return Err(Code::NoSuchKey.into()),

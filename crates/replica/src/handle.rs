@@ -2,12 +2,13 @@
 //!
 //! Must not know what is stored.
 
+#[cfg(debug_assertions)]
+use crate::memory::MemoryDisk;
 use crate::{
     limits::{ELECTION_MAX, LEADER_PAUSE, RAFT_ENTRY_BYTES_MAX, SMALL_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
     machine::{Machine, Observer},
     medium::{Backend, Medium},
     membership::{Membership, MembershipError, successors},
-    memory::MemoryDisk,
     network,
     open::{self, Parts},
     propose::{Leader, leader},
@@ -23,7 +24,7 @@ use bulkhead_service::{Env, auth::Token, client::Client, tls::Wire};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, io, net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -129,6 +130,7 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::open`].
+    #[cfg(debug_assertions)]
     pub fn open_simulated(
         config: ReplicaConfig,
         machine: Arc<dyn Machine>,
@@ -264,6 +266,22 @@ impl Replica {
         self.parts.store.view()
     }
 
+    /// The size of the state store's write-ahead log, which the next start has to flush. Blocks.
+    ///
+    /// # Errors
+    /// When the store's directory cannot be listed.
+    pub fn state_wal_bytes(&self) -> io::Result<u64> {
+        self.parts.store.database().wal_bytes()
+    }
+
+    /// Empties that log by flushing the memtables. Blocks until no compaction is due.
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn flush_state(&self) -> io::Result<()> {
+        self.parts.store.database().settle().map_err(io::Error::other)
+    }
+
     /// What this node knows of the group.
     pub fn status(&self) -> Status {
         let recovered = self.parts.status.borrow().ready;
@@ -392,11 +410,13 @@ impl Replica {
     }
 
     /// Reports to the other members now, and returns when they have answered or their time is up.
-    pub async fn report_now(&self) {
-        let Parts { raft, node, served, peers, env, .. } = &*self.parts;
-        let (raft, peers, clock) = (raft.clone(), peers.clone(), env.clock.clone());
-        let reports = Arc::clone(&served.reports);
-        Reporter { raft, node: node.0, peers, reports, clock }.round().await;
+    pub fn report_now(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Parts { raft, node, served, peers, env, .. } = &*self.parts;
+            let (raft, peers, clock) = (raft.clone(), peers.clone(), env.clock.clone());
+            let reports = Arc::clone(&served.reports);
+            Reporter { raft, node: node.0, peers, reports, clock }.round().await;
+        })
     }
 
     /// The wall clocks of the other members that have answered in the last round of reports. Changes with each round.
@@ -417,10 +437,12 @@ impl Replica {
     }
 
     /// Stops taking part; everything acknowledged stays durable.
-    pub async fn shutdown(&self) {
-        self.parts.stop.cancel();
-        if let Err(error) = self.parts.raft.shutdown().await {
-            tracing::error!(%error, "consensus did not stop cleanly");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.parts.stop.cancel();
+            if let Err(error) = self.parts.raft.shutdown().await {
+                tracing::error!(%error, "consensus did not stop cleanly");
+            }
+        })
     }
 }

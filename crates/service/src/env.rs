@@ -221,6 +221,9 @@ enum Blocking {
     Here(SimulatedDelay),
 }
 
+/// Blocking work with its type and that of its result erased.
+pub(crate) type BlockingWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
+
 /// Blocking work did not end: it panicked, or the process is stopping.
 #[derive(Debug, thiserror::Error)]
 #[error("the task did not finish: {0}")]
@@ -264,22 +267,21 @@ impl Tasks {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        match &self.blocking {
-            Blocking::Threads => {
-                let result = Self::run_blocking(Box::new(move || Box::new(work()))).await?;
-                Ok(*result.downcast().expect("it is what the work returned"))
-            }
-            Blocking::Here(pace) => {
-                pace.pass().await;
-                crate::stall::run(work).await.map_err(|error| BlockingError(error.to_string()))
-            }
-        }
+        let result = self.run_blocking(Box::new(move || Box::new(work()))).await?;
+        Ok(*result.downcast().expect("it is what the work returned"))
     }
 
-    async fn run_blocking(
-        work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
-    ) -> Result<Box<dyn Any + Send>, BlockingError> {
-        tokio::task::spawn_blocking(work).await.map_err(|error| BlockingError(error.to_string()))
+    fn run_blocking(&self, work: BlockingWork) -> BoxFuture<'_, Result<Box<dyn Any + Send>, BlockingError>> {
+        Box::pin(async move {
+            let result = match &self.blocking {
+                Blocking::Threads => tokio::task::spawn_blocking(work).await,
+                Blocking::Here(pace) => {
+                    pace.pass().await;
+                    crate::stall::run(work).await
+                }
+            };
+            result.map_err(|error| BlockingError(error.to_string()))
+        })
     }
 
     /// Runs `work` in a task of its own, so that it continues while the returned future is not polled. The task starts at the first poll, and is

@@ -4,8 +4,9 @@
 //! [`Tasks::blocking`](crate::env::Tasks::blocking) then performs the waits in order before it returns. Other tasks can
 //! see the effects of the work early, unless they are deferred with [`then`].
 
+use crate::env::BlockingWork;
 use futures::{FutureExt as _, future::BoxFuture};
-use std::cell::RefCell;
+use std::{any::Any, cell::RefCell};
 use tokio::time::Instant;
 
 #[derive(Default)]
@@ -55,7 +56,7 @@ pub(crate) fn reached() -> Option<Instant> {
 
 /// Runs `work`, and returns its result after its waits. Like a thread, it continues if the caller leaves.
 #[expect(clippy::disallowed_methods, reason = "shutdown does not wait for a blocked thread either")]
-pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T) -> Result<T, tokio::task::JoinError> {
+pub(crate) async fn run(work: BlockingWork) -> Result<Box<dyn Any + Send>, tokio::task::JoinError> {
     RECORDING.set(Some(Recording::default()));
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     let steps = RECORDING.take().unwrap_or_default().steps;
@@ -63,13 +64,11 @@ pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T) -> Result<T
     if steps.is_empty() {
         return Ok(result);
     }
-    // Boxed, so that tokio's code for the task is compiled only once.
-    let result: Box<dyn std::any::Any + Send> = Box::new(result);
     let waits = async move {
         for step in steps {
             step.await;
         }
         result
     };
-    Ok(*tokio::spawn(waits.boxed()).await?.downcast().expect("the task returns the result of the work"))
+    tokio::spawn(waits).await
 }

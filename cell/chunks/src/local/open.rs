@@ -8,6 +8,7 @@ use crate::{
 };
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DEFAULT_LATENCY_OBJECTIVE};
 use bulkhead_service::Env;
+use futures::future::BoxFuture;
 use std::{
     io,
     path::{Path, PathBuf, absolute},
@@ -32,13 +33,15 @@ impl LocalStore {
     ///
     /// # Errors
     /// See [`OpenError`].
-    pub async fn open(config: LocalConfig, disk: Arc<dyn Disk>, env: &Env) -> Result<Self, OpenError> {
-        let set = DiskSet::new(config, None, None, env)?;
-        let disk = DiskStore::new(&set, Path::new("chunks"), disk, true);
-        disk.open(false).await?;
-        disk.parts.health.set_outage(|_| true, None);
-        set.disks.store(Arc::new(vec![disk]));
-        Ok(Self { set })
+    pub fn open(config: LocalConfig, disk: Arc<dyn Disk>, env: &Env) -> BoxFuture<'_, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let set = DiskSet::new(config, None, None, env)?;
+            let disk = DiskStore::new(&set, Path::new("chunks"), disk, true);
+            disk.open(false).await?;
+            disk.parts.health.set_outage(|_| true, None);
+            set.disks.store(Arc::new(vec![disk]));
+            Ok(Self { set })
+        })
     }
 
     /// Opens the disks that `opener` returns. A further disk that fails or hangs starts out of service.
@@ -73,29 +76,36 @@ impl LocalStore {
         Self { set }.start(Directories { first, further, ..directories }, linked, &opener).await
     }
 
-    async fn start(self, directories: Directories, linked: Vec<PathBuf>, opener: &Opener) -> Result<Self, OpenError> {
-        let Directories { first, further, chunks_on_first } = directories;
-        let mut disks = vec![DiskStore::new(&self.set, &first, opener(&first), chunks_on_first)];
-        for path in further.iter().chain(&linked) {
-            if disks.iter().all(|disk| disk.path() != path) {
-                disks.push(DiskStore::new(&self.set, path, opener(path), further.contains(path)));
-            }
-        }
-        self.set.disks.store(Arc::new(disks.clone()));
-        let openings: Vec<_> = disks.iter().map(|disk| monitor::start(disk, false)).collect();
-        for (position, opening) in openings.into_iter().enumerate() {
-            // The monitor has logged the failure of a disk that the node can do without.
-            match opening.await {
-                Ok(Err(OpenError::Io { source, .. })) if position > 0 && !is_out_of_files(&source) => {}
-                Ok(Err(error)) => {
-                    self.shutdown().await;
-                    return Err(error);
+    fn start(
+        self,
+        directories: Directories,
+        linked: Vec<PathBuf>,
+        opener: &Opener,
+    ) -> BoxFuture<'_, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let Directories { first, further, chunks_on_first } = directories;
+            let mut disks = vec![DiskStore::new(&self.set, &first, opener(&first), chunks_on_first)];
+            for path in further.iter().chain(&linked) {
+                if disks.iter().all(|disk| disk.path() != path) {
+                    disks.push(DiskStore::new(&self.set, path, opener(path), further.contains(path)));
                 }
-                Ok(Ok(())) | Err(_) => {}
             }
-        }
-        self.set.losses.store(0, SeqCst);
-        Ok(self)
+            self.set.disks.store(Arc::new(disks.clone()));
+            let openings: Vec<_> = disks.iter().map(|disk| monitor::start(disk, false)).collect();
+            for (position, opening) in openings.into_iter().enumerate() {
+                // The monitor has logged the failure of a disk that the node can do without.
+                match opening.await {
+                    Ok(Err(OpenError::Io { source, .. })) if position > 0 && !is_out_of_files(&source) => {}
+                    Ok(Err(error)) => {
+                        self.shutdown().await;
+                        return Err(error);
+                    }
+                    Ok(Ok(())) | Err(_) => {}
+                }
+            }
+            self.set.losses.store(0, SeqCst);
+            Ok(self)
+        })
     }
 }
 

@@ -62,55 +62,63 @@ pub(super) fn least_weight(len: Option<u64>) -> u32 {
 }
 
 /// Stores the new pieces of `body`. `previous` is the data that the body probably replaces. Nothing more is shared once the record has `weight_max`.
-pub(super) async fn store(blobs: &Blobs, body: Body, previous: Vec<Run>, weight_max: u32) -> Result<Written, OpError> {
-    let (Blobs { cell, caller, .. }, Body { stream, len, stated }) = (blobs, body);
-    within_limit(len.unwrap_or(0))?;
-    // Keeps as many chunks in flight as an ordinary upload. A flush has either one large chunk or several small ones.
-    let flushes_max = if cell.cut.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
-    // One share covers the whole request. Requests that held some memory while waiting for more could deadlock.
-    let budget = cell.budgets.incoming.of(caller.account);
-    let needed = u64::from(BATCH_BYTES) + flushes_max as u64 * u64::from(cell.cut.chunk_bytes.max(BATCH_BYTES));
-    let _share = budget.take_up_to(needed.min(len.unwrap_or(u64::MAX))).await?;
-    let unlimited = Budget::undivided(u64::MAX);
-    let mut intake = Intake::new(stream, len, BATCH_BYTES, None, &unlimited);
-    let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
-    let mut hashing = Hashing::new(&cell.md5_pool, algorithm, stated.sha256.is_some());
-    let mut builder = Builder::new(blobs, previous, weight_max.saturating_sub(least_weight(len)));
-    let (mut batch, mut flushes) = (None, FuturesUnordered::new());
-    loop {
-        let receive = async {
-            let next = tokio::select! {
-                biased;
-                next = intake.next_plain() => next?,
-                () = budget.reclaim_requested() => return Err(BodyError::TooSlow.into()),
+pub(super) fn store(
+    blobs: &Blobs,
+    body: Body,
+    previous: Vec<Run>,
+    weight_max: u32,
+) -> BoxFuture<'_, Result<Written, OpError>> {
+    Box::pin(async move {
+        let (Blobs { cell, caller, .. }, Body { stream, len, stated }) = (blobs, body);
+        within_limit(len.unwrap_or(0))?;
+        // Keeps as many chunks in flight as an ordinary upload. A flush has either one large chunk or several small ones.
+        let flushes_max = if cell.cut.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
+        // One share covers the whole request. Requests that held some memory while waiting for more could deadlock.
+        let budget = cell.budgets.incoming.of(caller.account);
+        let needed = u64::from(BATCH_BYTES) + flushes_max as u64 * u64::from(cell.cut.chunk_bytes.max(BATCH_BYTES));
+        let _share = budget.take_up_to(needed.min(len.unwrap_or(u64::MAX))).await?;
+        let unlimited = Budget::undivided(u64::MAX);
+        let mut intake = Intake::new(stream, len, BATCH_BYTES, None, &unlimited);
+        let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
+        let mut hashing = Hashing::new(&cell.md5_pool, algorithm, stated.sha256.is_some());
+        let mut builder = Builder::new(blobs, previous, weight_max.saturating_sub(least_weight(len)));
+        let (mut batch, mut flushes) = (None, FuturesUnordered::new());
+        loop {
+            let receive = async {
+                let next = tokio::select! {
+                    biased;
+                    next = intake.next_plain() => next?,
+                    () = budget.reclaim_requested() => return Err(BodyError::TooSlow.into()),
+                };
+                let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
+                Ok((
+                    next,
+                    match bytes {
+                        Some(bytes) => hashing.add(bytes).await?,
+                        None => hashing,
+                    },
+                ))
             };
-            let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
-            Ok((
-                next,
-                match bytes {
-                    Some(bytes) => hashing.add(bytes).await?,
-                    None => hashing,
-                },
-            ))
-        };
-        flushes.push(builder.packs.flush());
-        ((batch, hashing), ()) = beside(&mut flushes, flushes_max, try_join(receive, builder.add(batch))).await?;
-        if batch.is_none() {
-            break;
+            flushes.push(builder.packs.flush());
+            ((batch, hashing), ()) = beside(&mut flushes, flushes_max, try_join(receive, builder.add(batch))).await?;
+            if batch.is_none() {
+                break;
+            }
         }
-    }
-    let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.packs.finish()).await?;
-    let digested = hashing.finish().await?;
-    digests::compare(stated, &digested)?;
-    builder.sources.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
-    let resolve = |Run { source, offset, len }| Run { source: source.map(|blob| builder.sources[&blob]), offset, len };
-    let Assembly { segments, manifest, origins } = builder.runs.into_iter().map(resolve).collect();
-    let (new, leases) = packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
-    Ok(Written {
-        body: Ingested { len: intake.received(), etag: digested.etag, checksum: digested.checksum, inline: None },
-        layout: Layout::Segments(segments),
-        shared: Some(Shared { manifest, origins, references: References { new, source: None } }),
-        leases,
+        let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.packs.finish()).await?;
+        let digested = hashing.finish().await?;
+        digests::compare(stated, &digested)?;
+        builder.sources.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
+        let resolve =
+            |Run { source, offset, len }| Run { source: source.map(|blob| builder.sources[&blob]), offset, len };
+        let Assembly { segments, manifest, origins } = builder.runs.into_iter().map(resolve).collect();
+        let (new, leases) = packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
+        Ok(Written {
+            body: Ingested { len: intake.received(), etag: digested.etag, checksum: digested.checksum, inline: None },
+            layout: Layout::Segments(segments),
+            shared: Some(Shared { manifest, origins, references: References { new, source: None } }),
+            leases,
+        })
     })
 }
 

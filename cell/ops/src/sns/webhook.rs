@@ -37,7 +37,7 @@ use bulkhead_service::{
     tls,
 };
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use http::{Request, Uri, header};
 use ring::hmac;
 use serde_json::Value;
@@ -104,23 +104,25 @@ impl Sender {
     ///
     /// # Errors
     /// Only those of the cell. The failure of an endpoint is counted in the result.
-    pub async fn deliver(&self, account: AccountId, queue: &str) -> Result<Attempts, OpError> {
-        let (cell, mut attempts, pool) = (&self.cell, Attempts::default(), OnceCell::new());
-        let end = cell.env.clock.now() + WORKER_TURN;
-        while cell.env.clock.now() < end {
-            let caller = Caller::internal(
-                account,
-                Requester::root(account),
-                RequestId(cell.env.rng.u128()),
-                cell.commit_deadline(),
-            );
-            let webhook = Webhook::load(Topics { cell, caller: &caller }, queue).await?;
-            let pool = pool.get_or_try_init(|| self.pool(webhook.url().starts_with("https:"))).await?;
-            if !webhook.deliver_batch(pool, &mut attempts).await? {
-                break;
+    pub fn deliver<'a>(&'a self, account: AccountId, queue: &'a str) -> BoxFuture<'a, Result<Attempts, OpError>> {
+        Box::pin(async move {
+            let (cell, mut attempts, pool) = (&self.cell, Attempts::default(), OnceCell::new());
+            let end = cell.env.clock.now() + WORKER_TURN;
+            while cell.env.clock.now() < end {
+                let caller = Caller::internal(
+                    account,
+                    Requester::root(account),
+                    RequestId(cell.env.rng.u128()),
+                    cell.commit_deadline(),
+                );
+                let webhook = Webhook::load(Topics { cell, caller: &caller }, queue).await?;
+                let pool = pool.get_or_try_init(|| self.pool(webhook.url().starts_with("https:"))).await?;
+                if !webhook.deliver_batch(pool, &mut attempts).await? {
+                    break;
+                }
             }
-        }
-        Ok(attempts)
+            Ok(attempts)
+        })
     }
 
     async fn pool(&self, is_https: bool) -> Result<Pool<client::Body>, OpError> {

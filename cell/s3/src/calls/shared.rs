@@ -20,6 +20,7 @@ use bulkhead_cell_ops::{
     Owner, bucket_settings, change_bucket, change_object, checksum, etag, head_bucket, version_id,
 };
 use bulkhead_s3::{Call, Query};
+use futures::future::BoxFuture;
 use http::StatusCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Cow;
@@ -38,11 +39,13 @@ pub async fn bucket_settings(cx: &Context, call: Call) -> Result<bucket_settings
     Ok(bucket_settings::run(cx.cell(), &cx.caller()?, call, &cx.bucket()).await?)
 }
 
-/// Changes a setting of the request's bucket.
-pub async fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> Result<Answer, Error> {
-    let asked = change_bucket::Request { call, bucket: cx.bucket(), change };
-    change_bucket::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(Answer::empty(StatusCode::OK))
+/// Changes a setting of the request's bucket. The future is boxed, so that it is not compiled again for each call.
+pub fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Answer, Error>> {
+    Box::pin(async move {
+        let asked = change_bucket::Request { call, bucket: cx.bucket(), change };
+        change_bucket::run(cx.cell(), &cx.caller()?, asked).await?;
+        Ok(Answer::empty(StatusCode::OK))
+    })
 }
 
 /// Changes tags or locks of the request's object.

@@ -4,21 +4,22 @@
 //! `Expect: 100-continue`, and a client that still waits for the `100` would take the next response for it.
 
 use super::{
-    Boxed, Handler, Options, Peer, RequestBody, TlsVersion, body::Mark, guard::Guard, http2, pace::MinimumRate,
+    Boxed, Options, Peer, RequestBody, TlsVersion,
+    body::Mark,
+    erased::{ErasedHandler, ResponseBody, ResponseFuture},
+    guard::Guard,
+    http2,
+    pace::MinimumRate,
     proxy_protocol,
 };
 use crate::{env::Clock, limits, tls::refusal};
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body::Body;
-use http_body_util::{Either, Empty};
+use http_body_util::Either;
 use hyper::{body::Incoming, server::conn::http1, service::Service};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
     future::poll_fn,
     io,
-    marker::PhantomData,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -33,7 +34,6 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt as _;
 
 /// The client of a new connection: its peer or, if that is a proxy, the client that the proxy names. `None` if the proxy does not speak the
 /// PROXY protocol, or the server stops.
@@ -57,17 +57,14 @@ pub(super) async fn client(
 }
 
 /// Serves one connection until it ends or, after `stop`, until its request in flight has ended.
-pub(super) async fn run<S, B>(
+pub(super) async fn run(
     stream: TcpStream,
     client: Client,
-    handler: S,
+    handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
     stop: &CancellationToken,
-) where
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
-{
+) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection ended before it was served");
         return;
@@ -133,24 +130,21 @@ impl Client {
 }
 
 /// As [`run`], on a stream that is ready for HTTP/1.1.
-pub(super) async fn serve<IO, S, B>(
+pub(super) async fn serve<IO>(
     io: IO,
     client: Client,
-    handler: S,
+    handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
     stop: &CancellationToken,
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
     let peer = client.peer;
     let pace = MinimumRate::new(clock.clone(), options.slow_grace, options.bytes_per_second_min);
     let guard = Guard::new(io, options.head_patience, options.stall_patience, pace.clone());
     let service = PerConnection {
         handler,
-        answers: PhantomData,
         client,
         stall: options.stall_patience,
         pace,
@@ -193,9 +187,8 @@ pub(super) async fn serve<IO, S, B>(
 }
 
 /// The handler with what is known about the connection.
-struct PerConnection<S, B> {
-    handler: S,
-    answers: PhantomData<fn() -> B>,
+struct PerConnection {
+    handler: ErasedHandler,
     client: Client,
     stall: Duration,
     /// The initial state of each request body's pace.
@@ -204,14 +197,10 @@ struct PerConnection<S, B> {
     pausable: Arc<AtomicBool>,
 }
 
-impl<S, B> Service<Request<Incoming>> for PerConnection<S, B>
-where
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
-{
-    type Response = Response<Either<Empty<Bytes>, B>>;
+impl Service<Request<Incoming>> for PerConnection {
+    type Response = Response<ResponseBody>;
     type Error = Boxed;
-    type Future = BoxFuture<'static, Result<Self::Response, Boxed>>;
+    type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         if self.ambiguous.load(Ordering::Relaxed) {
@@ -221,14 +210,15 @@ where
         let body = |incoming| RequestBody::new(Either::Left(incoming), self.stall, self.pace.clone());
         let request = self.client.named_in(request.map(body));
         let mark = request.body().mark();
-        let (answer, pausable) = (self.handler.clone().oneshot(request), Arc::clone(&self.pausable));
+        let answer = self.handler.call(request);
+        let pausable = Arc::clone(&self.pausable);
         Box::pin(async move {
-            let mut response = answer.await.map_err(Into::into)?;
+            let mut response = answer.await?;
             pausable.store(response.extensions().get::<super::Pausable>().is_some(), Ordering::Relaxed);
             if must_close(expects, &mark) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok(response.map(Either::Right))
+            Ok(response)
         })
     }
 }
@@ -246,8 +236,8 @@ fn must_close(expects: bool, mark: &Mark) -> bool {
     !mark.has_ended() || (expects && !mark.was_received())
 }
 
-fn refusal<B>() -> Response<Either<Empty<Bytes>, B>> {
-    let mut response = Response::new(Either::Left(Empty::new()));
+fn refusal() -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::BAD_REQUEST;
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response

@@ -3,7 +3,13 @@
 //! Requests reach the handler as over HTTP/1.1, with a `Host` header. This uses `h2` and not hyper, which never sends `100 Continue`, gives
 //! all connections the same window, and waits forever for a client that stops reading one of several answers.
 
-use super::{Boxed, Handler, Options, RequestBody, connection::Client, guard::IdleTimeout, pace::MinimumRate};
+use super::{
+    Boxed, Options, RequestBody,
+    connection::Client,
+    erased::{ErasedHandler, ResponseBody},
+    guard::IdleTimeout,
+    pace::MinimumRate,
+};
 use crate::{env::Clock, limits};
 use bytes::Bytes;
 use futures::{
@@ -30,7 +36,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt as _;
 
 /// The protocol's name in a TLS handshake.
 pub const ALPN: &[u8] = b"h2";
@@ -51,17 +56,15 @@ static OF_HTTP1: [HeaderName; 5] = [
 ];
 
 /// Serves the connection until it ends or, after `stop`, until its requests in flight have ended.
-pub(super) async fn serve<IO, S, B>(
+pub(super) async fn serve<IO>(
     io: IO,
     client: Client,
-    handler: S,
+    handler: ErasedHandler,
     options: &Options,
     clock: &Clock,
     stop: &CancellationToken,
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
     let (name, peer) = (options.name, client.peer.0);
     let handshake = Builder::new()
@@ -140,19 +143,15 @@ type Respond = Arc<Mutex<Option<SendResponse<Bytes>>>>;
 ///
 /// # Errors
 /// When the client gave the request up or does not read the answer, or the handler failed.
-async fn answer<S, B>(
+async fn answer(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     client: Client,
-    handler: S,
+    handler: ErasedHandler,
     options: &Options,
     pace: MinimumRate,
     clock: &Clock,
-) -> Result<(), Boxed>
-where
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
-{
+) -> Result<(), Boxed> {
     let asks_for_head = request.method() == Method::HEAD;
     let respond = Arc::new(Mutex::new(Some(respond)));
     let request = as_http1(request, &respond)
@@ -160,7 +159,7 @@ where
     let mark = request.body().mark();
     let given_up = poll_fn(|cx| respond.lock().as_mut().map_or(Poll::Pending, |respond| respond.poll_reset(cx)));
     let response = tokio::select! {
-        response = handler.oneshot(client.named_in(request)) => response.map_err(Into::into)?,
+        response = handler.call(client.named_in(request)) => response?,
         reason = given_up => return Err(reason?.description().into()),
     };
     let (mut head, body) = response.into_parts();
@@ -261,10 +260,7 @@ struct Answer {
 }
 
 impl Answer {
-    async fn send<B>(&mut self, body: B) -> Result<(), Boxed>
-    where
-        B: Body<Data = Bytes, Error: Into<Boxed>>,
-    {
+    async fn send(&mut self, body: ResponseBody) -> Result<(), Boxed> {
         let mut body = pin!(body);
         while let Some(frame) = poll_fn(|cx| self.poll_frame(body.as_mut(), cx)).await {
             let frame = frame.inspect_err(|_| self.stream.send_reset(Reason::INTERNAL_ERROR))?;
@@ -287,14 +283,15 @@ impl Answer {
     }
 
     /// The next piece of the body, or an error as soon as the client gives the request up.
-    fn poll_frame<B>(&mut self, body: Pin<&mut B>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Boxed>>>
-    where
-        B: Body<Data = Bytes, Error: Into<Boxed>>,
-    {
+    fn poll_frame(
+        &mut self,
+        body: Pin<&mut ResponseBody>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Boxed>>> {
         if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
             return Poll::Ready(Some(Err(reason.description().into())));
         }
-        body.poll_frame(cx).map_err(Into::into)
+        body.poll_frame(cx)
     }
 
     /// How many bytes the client has room for, at least one. Cuts off a client that does not read, or reads too slowly.

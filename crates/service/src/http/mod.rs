@@ -5,6 +5,7 @@
 
 mod body;
 mod connection;
+mod erased;
 mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -19,9 +20,10 @@ pub use body::{BodyError, RequestBody};
 pub use http2::ALPN as HTTP2;
 pub use spelling::Spelling;
 
-use crate::{Env, buffers::Buffers, limits, simulated, tls::Wire};
+use crate::{Env, buffers::Buffers, client::Line, limits, simulated, tls::Wire};
 use bulkhead_model::Network;
 use bytes::Bytes;
+use erased::ErasedHandler;
 use http::{Request, Response};
 use http_body::Body;
 use sources::Sources;
@@ -33,7 +35,6 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
@@ -196,6 +197,10 @@ where
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
+    start(env, address, options, ErasedHandler::new(handler))
+}
+
+fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandler) -> io::Result<Running> {
     let stop = env.tasks.stopping().child_token();
     let mut running = Running { name: options.name, address, stop, connections: TaskTracker::new() };
     if let Some(machine) = simulated::current() {
@@ -218,14 +223,13 @@ where
     Ok(running)
 }
 
-fn acceptor<S, B>(env: Env, options: Options, handler: S) -> simulated::Acceptor
-where
-    S: Handler<B>,
-    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
-{
+fn acceptor(env: Env, options: Options, handler: ErasedHandler) -> simulated::Acceptor {
     Arc::new(move |line, peer| {
         let (env, options, handler) = (env.clone(), options.clone(), handler.clone());
-        Box::pin(async move { serve_connection(&env, line, peer, &options, handler).await })
+        let client = connection::Client { peer: Peer(peer), tls: None };
+        Box::pin(
+            async move { connection::serve(line, client, handler, &options, &env.clock, &env.tasks.stopping()).await },
+        )
     })
 }
 
@@ -233,12 +237,12 @@ where
 /// a limit on the number of connections.
 pub async fn serve_connection<IO, S, B>(env: &Env, io: IO, peer: SocketAddr, options: &Options, handler: S)
 where
-    IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    IO: Line + 'static,
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
-    let client = connection::Client { peer: Peer(peer), tls: None };
-    connection::serve(io, client, handler, options, &env.clock, &env.tasks.stopping()).await;
+    let accept = acceptor(env.clone(), options.clone(), ErasedHandler::new(handler));
+    accept(Box::new(io), peer).await;
 }
 
 /// Counts a connection while it is open, even if its handler panics.
@@ -270,11 +274,7 @@ struct Accepting {
 }
 
 impl Accepting {
-    async fn run<S, B>(self, listener: TcpListener, handler: S)
-    where
-        S: Handler<B>,
-        B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
-    {
+    async fn run(self, listener: TcpListener, handler: ErasedHandler) {
         let open = metrics::gauge!("bulkhead_http_connections", "server" => self.options.name);
         let refused = metrics::counter!("bulkhead_http_connections_refused_total", "server" => self.options.name);
         while let Some((mut stream, peer, slot)) = self.next(&listener).await {

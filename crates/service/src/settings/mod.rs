@@ -16,6 +16,7 @@ use bulkhead_model::{
     api::control_plane::SettingsFor,
     settings::{Hosts, Invalid, KNOWN, Kind, Reader, Setting, Settings, Value},
 };
+use futures::future::BoxFuture;
 use http::Method;
 use parking_lot::Mutex;
 use std::{
@@ -85,21 +86,23 @@ impl Live {
     }
 
     /// Polls the control plane for changes until the process stops.
-    pub async fn follow(self, control_plane: Endpoints, env: Env) {
-        let stopping = env.tasks.stopping();
-        let mut was_well = true;
-        while let Some(step) = stopping.run_until_cancelled(self.step(&control_plane, &env)).await {
-            if let Err(error) = &step {
-                metrics::counter!("bulkhead_setting_poll_failures_total").increment(1);
-                if was_well {
-                    tracing::warn!(%error, version = self.version(), "polling settings failed; keeping the current values");
+    pub fn follow(self, control_plane: Endpoints, env: Env) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let stopping = env.tasks.stopping();
+            let mut was_well = true;
+            while let Some(step) = stopping.run_until_cancelled(self.step(&control_plane, &env)).await {
+                if let Err(error) = &step {
+                    metrics::counter!("bulkhead_setting_poll_failures_total").increment(1);
+                    if was_well {
+                        tracing::warn!(%error, version = self.version(), "polling settings failed; keeping the current values");
+                    }
                 }
+                was_well = step.is_ok();
+                // Jitter: processes that started together must not poll together.
+                let pause = SETTINGS_POLL / 2 + env.rng.jitter(SETTINGS_POLL);
+                stopping.run_until_cancelled(env.clock.pause(pause)).await;
             }
-            was_well = step.is_ok();
-            // Jitter: processes that started together must not poll together.
-            let pause = SETTINGS_POLL / 2 + env.rng.jitter(SETTINGS_POLL);
-            stopping.run_until_cancelled(env.clock.pause(pause)).await;
-        }
+        })
     }
 
     /// Polls once, and saves new settings.

@@ -175,34 +175,36 @@ impl Vault {
     }
 
     /// Sends a request, follows redirects, and retries while Vault is unavailable. All our calls are safe to repeat.
-    async fn call(&self, path: &str, action: &str, body: &str) -> Result<Value, String> {
-        let address = self.key.address.trim_end_matches('/');
-        let first: Uri = format!("{address}/v1/{path}")
-            .parse()
-            .map_err(|error| format!("{address} is not a valid address: {error}"))?;
-        let attempts = async {
-            let (mut uri, mut paused) = (first.clone(), Duration::ZERO);
-            for attempt in 1..=VAULT_TRIES {
-                match self.attempt(&uri, action, body).await {
-                    Attempt::Answered(answer) => return Ok(answer),
-                    Attempt::Refused(why) => return Err(why),
-                    Attempt::Redirected(to) => uri = to,
-                    Attempt::Unavailable { why, after } => {
-                        let pause = after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
-                        paused = paused.saturating_add(pause);
-                        if attempt == VAULT_TRIES || paused > VAULT_PAUSES_MAX {
-                            return Err(why);
+    fn call<'a>(&'a self, path: &'a str, action: &'a str, body: &'a str) -> BoxFuture<'a, Result<Value, String>> {
+        Box::pin(async move {
+            let address = self.key.address.trim_end_matches('/');
+            let first: Uri = format!("{address}/v1/{path}")
+                .parse()
+                .map_err(|error| format!("{address} is not a valid address: {error}"))?;
+            let attempts = async {
+                let (mut uri, mut paused) = (first.clone(), Duration::ZERO);
+                for attempt in 1..=VAULT_TRIES {
+                    match self.attempt(&uri, action, body).await {
+                        Attempt::Answered(answer) => return Ok(answer),
+                        Attempt::Refused(why) => return Err(why),
+                        Attempt::Redirected(to) => uri = to,
+                        Attempt::Unavailable { why, after } => {
+                            let pause = after.max(VAULT_RETRY_PAUSE * (1 << (attempt - 1)));
+                            paused = paused.saturating_add(pause);
+                            if attempt == VAULT_TRIES || paused > VAULT_PAUSES_MAX {
+                                return Err(why);
+                            }
+                            sleep(pause).await;
+                            // Another server may be active by now.
+                            uri = first.clone();
                         }
-                        sleep(pause).await;
-                        // Another server may be active by now.
-                        uri = first.clone();
                     }
                 }
-            }
-            Err(format!("{address} still redirects {action} after {VAULT_TRIES} requests"))
-        };
-        let late = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
-        timeout(VAULT_TIMEOUT, attempts).await.map_err(late)?
+                Err(format!("{address} still redirects {action} after {VAULT_TRIES} requests"))
+            };
+            let late = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
+            timeout(VAULT_TIMEOUT, attempts).await.map_err(late)?
+        })
     }
 
     async fn attempt(&self, uri: &Uri, action: &str, body: &str) -> Attempt {

@@ -48,7 +48,7 @@ async fn connect() -> Connected {
     env.tasks.spawn("server", async move {
         let options = Options { stall_patience: STALL, ..Options::new("test") };
         let client = Client { peer: Peer(([127, 0, 0, 1], 1).into()), tls: None };
-        serve(theirs, client, routes(), &options, &clock, &until).await;
+        serve(theirs, client, ErasedHandler::new(routes()), &options, &clock, &until).await;
         drop(end);
     });
     let mut client = h2::client::Builder::new();
