@@ -8,13 +8,8 @@ use crate::{
     context::config::HeadroomConfig,
     provision::{Provision, local::LocalConfig},
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::{
-        cell::Member,
-        control_plane::{Cell, CreatedSession, Operation, OperationState, StampCell, Status},
-    },
-};
+use bulkhead_api::{Cell, CreatedSession, Operation, OperationState, StampCell, Status};
+use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_service::{
     Env,
     auth::Token,

@@ -29,11 +29,12 @@ use crate::{
     routing::publisher::{Publish, Publisher},
 };
 use axum::{Router, body::Body};
+use bulkhead_api::{CellNode, CellState, certificate::SigningKey};
 use bulkhead_model::{
-    Blueprint, CellId, NodeId, SigningKey,
+    Blueprint, CellId, NodeId,
     api::{
         cell::Member,
-        control_plane::{CellNode, CellState, Figures, Process},
+        control_plane::{Figures, Process},
     },
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
@@ -189,7 +190,8 @@ impl World {
 
     /// Records a certificate as if the gate had admitted it.
     pub async fn certify(&self, name: &str, document: &str) {
-        let parsed = bulkhead_model::Certificate::parse(document.as_bytes()).expect("a certificate").statement;
+        let parsed =
+            bulkhead_api::certificate::Certificate::parse(document.as_bytes()).expect("a certificate").statement;
         let certified = Certified {
             blueprint_hash: parsed.blueprint_hash,
             build: parsed.build,

@@ -1,5 +1,5 @@
 // The fields of the control plane's responses that the console reads. They are defined and documented in
-// crates/model/src/api. Times are milliseconds since the epoch.
+// control-plane/api and crates/model/src/api. Times are milliseconds since the epoch.
 
 /** A Rust enum is the name of its variant, or an object that maps that name to the variant's data. */
 export type Variant = string | Record<string, { why?: string; by?: Variant }>;

@@ -14,13 +14,12 @@ use crate::{
     names::label,
     rewind,
 };
+use bulkhead_api::{Account, BeginMove, CreateAccount, CreatedAccount, Explained};
 use bulkhead_model::{
     AccountLimits, CellId,
     api::{
         cell::SetUndoDays,
-        control_plane::{
-            Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Quota, Reservation,
-        },
+        control_plane::{AccountState, Quota, Reservation},
     },
     text::count,
 };
@@ -366,7 +365,7 @@ fn explain_text(account: String, explained: &Explained) -> String {
     let Some(placed) = &explained.placed else {
         return format!("{head}\nNo placement details were recorded for this account.\n");
     };
-    let row = |one: &bulkhead_model::api::control_plane::Considered| {
+    let row = |one: &bulkhead_api::Considered| {
         let left = format!("{}.{}% of {}", one.free_permille / 10, one.free_permille % 10, one.scarcest);
         let verdict = match &one.refused {
             Some(why) => why.clone(),

@@ -4,9 +4,10 @@ use crate::{
     Connection, amount,
     endpoints::{cells, monitoring},
 };
+use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, Limit,
-    api::control_plane::{Account, Dimension, Quota, Reservation},
+    api::control_plane::{Dimension, Quota, Reservation},
     text::{bytes, count},
 };
 use clap::Args;

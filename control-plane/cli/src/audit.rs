@@ -6,11 +6,9 @@ use super::{
     who::Who,
 };
 use crate::{endpoints::access, names::mentioned};
+use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::{directory::caller::ITSELF, limits::AUDIT_PER_ANSWER};
-use bulkhead_model::api::{
-    audit::{Change, FoundChanges},
-    control_plane::AuditEntry,
-};
+use bulkhead_model::api::audit::{Change, FoundChanges};
 use bulkhead_model::text::{bytes, count};
 use clap::Args;
 use serde_json::Value;

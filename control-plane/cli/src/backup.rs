@@ -13,12 +13,12 @@ use crate::{
     names::Names,
     progress::{Amount, Progress},
 };
+use bulkhead_api::{
+    AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored, StoredBackups,
+};
 use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
     AccountId, CellId,
-    api::control_plane::{
-        AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored, StoredBackups,
-    },
     text::{bytes, count, duration},
 };
 use bulkhead_service::env::Clock;

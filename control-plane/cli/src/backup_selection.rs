@@ -2,10 +2,8 @@
 
 use super::{CliError, Connection, write_off};
 use crate::endpoints::{backups, cells};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{Cell, CellState, StoredBackups},
-};
+use bulkhead_api::{Cell, CellState, StoredBackups};
+use bulkhead_model::{AccountId, CellId};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -90,7 +88,8 @@ fn sort<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> Selected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::{Timestamp, api::control_plane::BackupPoint};
+    use bulkhead_api::BackupPoint;
+    use bulkhead_model::Timestamp;
 
     #[test]
     fn only_lost_accounts_are_restored_and_one_without_a_backup_is_a_failure() {

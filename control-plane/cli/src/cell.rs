@@ -9,11 +9,9 @@ use super::{
     replace, storage, write_off,
 };
 use crate::endpoints::cells;
+use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
 use bulkhead_control_plane::{directory::record::hosts::node_name, http::endpoint::Endpoint};
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{Cell, CellState, CellStorage, Operation, StampCell},
-};
+use bulkhead_model::CellId;
 use clap::Subcommand;
 use serde::Serialize;
 use std::path::PathBuf;

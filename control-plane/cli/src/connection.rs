@@ -7,6 +7,7 @@ use crate::{
     local_fleet::certificates,
     login::operator::OperatorSession,
 };
+use bulkhead_api::Account;
 use bulkhead_control_plane::{
     http::{
         endpoint::{Call, Target},
@@ -24,7 +25,7 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     AccountId,
     api::{
-        control_plane::{Account, IDEMPOTENCY_KEY, TlsCertificate},
+        control_plane::{IDEMPOTENCY_KEY, TlsCertificate},
         error::{ApiError, UNAVAILABLE},
     },
 };

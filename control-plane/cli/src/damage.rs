@@ -2,10 +2,8 @@
 
 use super::{CliError, Connection, Output};
 use crate::endpoints::{backups, moves};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{DamagedObject, MoveState},
-};
+use bulkhead_api::MoveState;
+use bulkhead_model::{AccountId, CellId, api::control_plane::DamagedObject};
 
 pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
     let mut all = api.call(backups::DAMAGED_OBJECTS).await?;

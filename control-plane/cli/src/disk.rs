@@ -2,13 +2,11 @@
 
 use super::{CliError, Connection, Output, output::table, question::Yes};
 use crate::endpoints::cells;
+use bulkhead_api::CellNodeStorage;
 use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
-    api::{
-        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks},
-        control_plane::CellNodeStorage,
-    },
+    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks},
     text::bytes,
 };
 use clap::Subcommand;

@@ -2,7 +2,7 @@
 
 use super::{CliError, Connection, Output};
 use crate::endpoints::routing;
-use bulkhead_model::api::control_plane::{DnsName, DnsPage};
+use bulkhead_api::{DnsName, DnsPage};
 use std::fmt::Write as _;
 
 pub async fn zone(api: &Connection) -> Result<Output, CliError> {

@@ -5,10 +5,9 @@ use super::{
     output::{table, time},
 };
 use crate::endpoints::placement;
+use bulkhead_api::{BlueprintHeadroom, CellCertificate, CellState, Fleet, FleetCell, FleetDimension};
 use bulkhead_control_plane::directory::rules::cell;
-use bulkhead_model::api::control_plane::{
-    BlueprintHeadroom, CellCertificate, CellState, Dimension, Fleet, FleetCell, FleetDimension,
-};
+use bulkhead_model::api::control_plane::Dimension;
 use bulkhead_model::text::bytes;
 
 /// Width of a usage bar, in characters.

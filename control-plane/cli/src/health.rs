@@ -2,10 +2,8 @@
 
 use super::{CliError, Connection, Output, output::time};
 use crate::endpoints::monitoring;
-use bulkhead_model::{
-    api::health::{Health, Problem, Severity},
-    text::count,
-};
+use bulkhead_api::health::{Health, Problem, Severity};
+use bulkhead_model::text::count;
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as "critical".
 pub const CRITICAL: u8 = 2;

@@ -2,12 +2,10 @@
 
 use super::{output::table, storage::age};
 use crate::{CliError, Connection, Output, endpoints::membership};
+use bulkhead_api::CellNodeJobs;
 use bulkhead_model::{
     Timestamp,
-    api::{
-        cell::{JobFailure, JobState, JobStatus, NodeJobs},
-        control_plane::CellNodeJobs,
-    },
+    api::cell::{JobFailure, JobState, JobStatus, NodeJobs},
     text::duration,
 };
 use futures::future::join_all;

@@ -7,10 +7,8 @@ use super::{
     who::Who,
 };
 use crate::{endpoints::accounts, names::label};
-use bulkhead_model::{
-    AccessKeyId,
-    api::control_plane::{CreatedKey, Key, KeyOwner},
-};
+use bulkhead_api::{CreatedKey, Key, KeyOwner};
+use bulkhead_model::AccessKeyId;
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]

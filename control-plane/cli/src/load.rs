@@ -2,14 +2,8 @@
 
 use super::{CliError, Connection, Output, output::table};
 use crate::{endpoints::cells, names::Names};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::{
-        cell::AccountLoad,
-        control_plane::{CellLoad, CellNodeLoad},
-    },
-    text::duration,
-};
+use bulkhead_api::{CellLoad, CellNodeLoad};
+use bulkhead_model::{AccountId, CellId, api::cell::AccountLoad, text::duration};
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// Accounts in the text output. The JSON has all that the nodes report.

@@ -12,10 +12,10 @@ use crate::{
     names::Names,
     progress::{Amount, Progress},
 };
+use bulkhead_api::{AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveState, Moves, ProposedMove};
 use bulkhead_control_plane::limits::{POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::control_plane::{AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveState, Moves, ProposedMove},
     text::{bytes, count, duration},
 };
 use bulkhead_service::env::Clock;

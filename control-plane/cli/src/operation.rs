@@ -10,12 +10,9 @@ use crate::{
     names::Names,
     progress::{Amount, Progress},
 };
+use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
 use bulkhead_control_plane::limits::POLL_PAUSE;
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{CellState, Operation, OperationKind, OperationState, OperationStep},
-    text::duration,
-};
+use bulkhead_model::{AccountId, text::duration};
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
 use std::time::Duration;

@@ -5,10 +5,8 @@ use super::{
     output::{table, time},
 };
 use crate::{endpoints::cells, names::Names};
-use bulkhead_model::{
-    CellId,
-    api::{cell::QuarantineScope, control_plane::NodeQuarantine},
-};
+use bulkhead_api::NodeQuarantine;
+use bulkhead_model::{CellId, api::cell::QuarantineScope};
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let nodes = api.call(cells::QUARANTINE.of(&cell)).await?;

@@ -6,15 +6,12 @@ use crate::{
     limits::REPLACE_WAIT_SECONDS,
     progress::{Amount, Progress},
 };
+use bulkhead_api::{ReplaceStep, Replacement};
 use bulkhead_control_plane::{
     cells::rules::{replacement::VERIFYING, troubles::CANNOT_GO_ON},
     limits::POLL_PAUSE,
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::control_plane::{ReplaceStep, Replacement},
-    text::duration,
-};
+use bulkhead_model::{CellId, NodeId, text::duration};
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use crate::{
     limits::{WAVE_REQUESTS, WAVE_SECONDS},
     progress::{Amount, Progress},
 };
+use bulkhead_api::OperationStep;
 use bulkhead_control_plane::{
     directory::record::rollout::{BuildRollout, Pace, RolloutState, Wave},
     limits::hosts::REPORT_INTERVAL,
@@ -21,7 +22,6 @@ use bulkhead_control_plane::{
     },
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
-use bulkhead_model::api::control_plane::OperationStep;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{

@@ -6,13 +6,13 @@ use super::{
     output::{facts, table, time},
 };
 use crate::endpoints::settings;
+use bulkhead_api::{RollBackSetting, SetSetting, Setting, Target};
 use bulkhead_control_plane::{
     limits::{BAKE_SECONDS, POLL_PAUSE},
     settings::rules::said_after,
 };
 use bulkhead_model::{
     CellId,
-    api::control_plane::{RollBackSetting, SetSetting, Setting, Target},
     settings::{SettingValue, Share, Value},
     text::{count, duration},
 };

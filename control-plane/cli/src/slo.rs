@@ -6,7 +6,7 @@ use super::{
     who::Who,
 };
 use crate::{endpoints::monitoring, names::label};
-use bulkhead_model::api::slo::{Breach, Budget, SloReport};
+use bulkhead_api::slo::{Breach, Budget, SloReport};
 
 pub async fn show(api: &Connection, account: Option<Who>) -> Result<Output, CliError> {
     let report =

@@ -12,12 +12,12 @@ use crate::{
     names::Names,
     progress::{Amount, Progress},
 };
+use bulkhead_api::{
+    AccountMove, AddStandby, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
+};
 use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_ONCE};
 use bulkhead_model::{
     AccountId, CellId,
-    api::control_plane::{
-        AccountMove, AddStandby, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
-    },
     text::{count, duration},
 };
 use bulkhead_service::env::Clock;

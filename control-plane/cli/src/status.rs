@@ -5,11 +5,8 @@ use super::{
     output::{facts, time},
 };
 use crate::endpoints::membership;
-use bulkhead_model::{
-    Timestamp,
-    api::control_plane::{TlsCertificate, TlsStatus},
-    text::count,
-};
+use bulkhead_api::TlsStatus;
+use bulkhead_model::{Timestamp, api::control_plane::TlsCertificate, text::count};
 use bulkhead_service::{
     env::Clock,
     limits::CERTIFICATE_REPORT_INTERVAL,
@@ -82,7 +79,8 @@ fn warnings(tls: Option<&TlsStatus>, own: &[TlsCertificate], now: Timestamp) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::control_plane::{ExpiringTlsCertificate, TlsPurpose};
+    use bulkhead_api::ExpiringTlsCertificate;
+    use bulkhead_model::api::control_plane::TlsPurpose;
     use std::time::Duration;
 
     #[test]

@@ -1,12 +1,10 @@
 //! The storage section of `bulkhead cell show`: nodes, the extents with the most dead bytes, and problems.
 
 use super::output::table;
+use bulkhead_api::{CellNodeStorage, CellStorage};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::{
-        cell::{DiskCondition, ExtentStorage, NodeStorage},
-        control_plane::{CellNodeStorage, CellStorage},
-    },
+    api::cell::{DiskCondition, ExtentStorage, NodeStorage},
     text::{bytes, count, duration},
 };
 use std::{fmt::Write as _, time::Duration};

@@ -6,7 +6,7 @@ use super::{
     question::Yes,
 };
 use crate::endpoints::access;
-use bulkhead_model::api::control_plane::{CreateToken, Role, Token};
+use bulkhead_api::{CreateToken, Role, Token};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]

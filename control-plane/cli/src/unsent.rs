@@ -11,11 +11,9 @@ use crate::{
     limits::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bulkhead_api::{AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
 use bulkhead_model::{
-    api::control_plane::{
-        AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
-        UnsentChange,
-    },
+    api::control_plane::{KeptVersion, UnsentChange},
     text::{bytes, count},
 };
 use bulkhead_service::durable;

@@ -7,12 +7,10 @@ use super::{
     who::Who,
 };
 use crate::endpoints::accounts;
+use bulkhead_api::{CreateUser, CreateUserKey};
 use bulkhead_model::{
     Timestamp,
-    api::{
-        cell::{CreatedUserKey, User, UserKey},
-        control_plane::{CreateUser, CreateUserKey},
-    },
+    api::cell::{CreatedUserKey, User, UserKey},
 };
 use clap::Subcommand;
 

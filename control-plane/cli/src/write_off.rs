@@ -7,9 +7,9 @@ use super::{
     question::TypedName,
 };
 use crate::endpoints::recovery;
+use bulkhead_api::{AtStake, CopyAtStake, Recovery, WrittenOffAccount};
 use bulkhead_model::{
     CellId,
-    api::control_plane::{AtStake, CopyAtStake, Recovery, WrittenOffAccount},
     text::{bytes, count},
 };
 
@@ -73,7 +73,7 @@ fn at_stake_text(at_stake: &AtStake) -> String {
         || "Its size is not known because it has not reported since the control plane started.".to_owned(),
         |held| format!("It last held {} in {}.", bytes(held.bytes), count(held.objects, "object")),
     );
-    let row = |one: &bulkhead_model::api::control_plane::AccountAtStake| {
+    let row = |one: &bulkhead_api::AccountAtStake| {
         [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), one.buckets.to_string()]
     };
     let more = accounts.saturating_sub(largest.len() as u64);
@@ -90,10 +90,8 @@ fn at_stake_text(at_stake: &AtStake) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::{
-        AccountId,
-        api::{cell::StorageAmount, control_plane::AccountAtStake},
-    };
+    use bulkhead_api::AccountAtStake;
+    use bulkhead_model::{AccountId, api::cell::StorageAmount};
 
     #[test]
     fn what_is_lost_is_named_before_it_is_given_up() {

@@ -9,7 +9,7 @@ use crate::{
     },
     limits::TOKENS_MAX,
 };
-use bulkhead_model::api::control_plane::Role;
+use bulkhead_api::Role;
 
 /// Stores a new token.
 pub fn create(set: &mut ChangeSet<'_>, name: String, role: Role, digest: String) -> Decision {

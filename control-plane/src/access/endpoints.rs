@@ -1,10 +1,8 @@
 //! Token, session and audit endpoints, shared by the server and the command line.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::{
-    audit::FoundChanges,
-    control_plane::{AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Token},
-};
+use bulkhead_api::{AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Token};
+use bulkhead_model::api::audit::FoundChanges;
 
 pub const REQUESTS: Endpoint<(), FoundChanges> =
     Endpoint::get("/v1/audit/requests", "List the most recent changes made by tenants.").query(&[

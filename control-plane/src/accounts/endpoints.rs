@@ -1,14 +1,14 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
+use bulkhead_api::{
+    Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Explained, Key, KeyOwner, Operation,
+};
 use bulkhead_model::{
     AccountLimits,
     api::{
         cell::{AccessExplained, CreatedUserKey, ExplainAccess, User, UserKey},
-        control_plane::{
-            Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Explained, Key, KeyOwner,
-            Operation, Quota, Reservation,
-        },
+        control_plane::{Quota, Reservation},
     },
 };
 

@@ -19,11 +19,12 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::Bucket;
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
         cell::{ClaimSettled, SettleClaim},
-        control_plane::{Bucket, CheckDestination, ClaimBucket, Claimed, DestinationChecked},
+        control_plane::{CheckDestination, ClaimBucket, Claimed, DestinationChecked},
     },
     names,
     tombstone::{Deleted, Tombstone},

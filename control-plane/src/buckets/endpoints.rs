@@ -1,7 +1,8 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::control_plane::{Bucket, CheckDestination, ClaimBucket, Claimed, DestinationChecked};
+use bulkhead_api::Bucket;
+use bulkhead_model::api::control_plane::{CheckDestination, ClaimBucket, Claimed, DestinationChecked};
 
 /// Admins only: taking a name away by hand makes somebody's data unreachable.
 pub const CLAIM: Endpoint<ClaimBucket, Claimed> =

@@ -2,10 +2,8 @@
 
 use super::{CellError, Cells};
 use crate::directory::{DirectoryError, read, rules::cell};
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{CellNode, DamagedObject},
-};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, api::control_plane::DamagedObject};
 use bulkhead_moves::damage::{LOST_CHUNKS_PATH, LostChunk, UNAVAILABLE_CHUNKS_PATH};
 use futures::future::join_all;
 use std::collections::BTreeMap;

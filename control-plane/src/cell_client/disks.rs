@@ -2,12 +2,10 @@
 
 use super::{CellError, Cells};
 use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
+use bulkhead_api::CellNodeStorage;
 use bulkhead_model::{
     CellId, NodeId,
-    api::{
-        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk, ScrubProgress, ScrubRequest},
-        control_plane::CellNodeStorage,
-    },
+    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk, ScrubProgress, ScrubRequest},
 };
 use http::Method;
 use std::net::SocketAddr;

@@ -16,6 +16,7 @@ use crate::{
     limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, NODES_ASKED_AT_ONCE, POLL_PAUSE, REQUEST_DEADLINE},
     provision::tokens::{TokenError, Tokens},
 };
+use bulkhead_api::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine};
 use bulkhead_model::api::control_plane::{CheckDestination, DestinationChecked};
 use bulkhead_model::{
     AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
@@ -26,7 +27,6 @@ use bulkhead_model::{
             ExplainAccess, FindLocks, Form, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad,
             NodeReplica, NodeStatus, SettleClaim, User, UserChange, UsersChanged, Voters,
         },
-        control_plane::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine},
         error::OTHER_FLEET,
         usage::{AskUsage, UsedAccount},
     },

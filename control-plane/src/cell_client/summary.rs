@@ -4,11 +4,12 @@
 
 use super::{CellError, Cells};
 use crate::limits::SUMMARY_TIMEOUT;
+use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
         cell::{CellSummary, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, SUMMARY_PATH},
-        control_plane::{CellNode, DamagedObject},
+        control_plane::DamagedObject,
         endpoint::EndpointStatus,
     },
 };

@@ -1,10 +1,8 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::{
-    cell::{AddDisk, CellLifecycle, NodeDisk, ReplaceDisk},
-    control_plane::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell},
-};
+use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell};
+use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, ReplaceDisk};
 
 pub const STAMP: Endpoint<StampCell, Operation> =
     Endpoint::post("/v1/cells", "Stamp a cell from a blueprint. Safe to retry.").status(202);

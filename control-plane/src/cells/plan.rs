@@ -2,7 +2,8 @@
 
 use super::rules::disks::Copies;
 use crate::cell_client::{CellError, Cells};
-use bulkhead_model::{CellId, api::control_plane::CellNode, erasure::Scheme};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, erasure::Scheme};
 use futures::future::join_all;
 
 /// One report for each node, including those that do not answer.

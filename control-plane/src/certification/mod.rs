@@ -13,7 +13,8 @@ use crate::{
     },
     limits::{RENEWAL_DUE, RENEWAL_HOLDS},
 };
-use bulkhead_model::{CellId, SigningKey, VerifyingKey, certificate::Statement, certification::Certification};
+use bulkhead_api::certificate::{SigningKey, Statement, VerifyingKey};
+use bulkhead_model::{CellId, certification::Certification};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::{
     config::{self, ConfigError},

@@ -1,9 +1,10 @@
 //! Tracks when each process's TLS certificates expire. Kept in memory only, because processes report to every control plane node once a minute.
 
 use crate::limits::{CERTIFICATES_REPORTED_MAX, PRESENCE_LOST, REPORT_KEPT, REPORTS_MAX};
+use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{ExpiringTlsCertificate, Process, ReportTlsCertificates, TlsCertificate, TlsStatus},
+    api::control_plane::{Process, ReportTlsCertificates, TlsCertificate},
 };
 use bulkhead_service::{env::Clock, tls::Wire, tls::expiry};
 use parking_lot::Mutex;

@@ -7,7 +7,8 @@ use crate::directory::{
     read::{moves::CopyId, text_id},
     record::backups::RestoreRecord,
 };
-use bulkhead_model::{AccountId, CellId, Timestamp, api::health::Health};
+use bulkhead_api::health::Health;
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},

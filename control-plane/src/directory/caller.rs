@@ -1,6 +1,6 @@
 //! The caller of the current request, for the audit log.
 
-use bulkhead_model::api::control_plane::Role;
+use bulkhead_api::Role;
 
 /// Caller name of the control plane's own work.
 pub const ITSELF: &str = "control-plane";

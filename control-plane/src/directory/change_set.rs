@@ -19,11 +19,8 @@ use super::{
     },
 };
 use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
-use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, HostName, Timestamp,
-    api::control_plane::{AccountState, OperationKind, OperationState, OperationStep, Role},
-    routing,
-};
+use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
 use bulkhead_replica::{Family, Mutation, Reader, StoreError};
 use serde::Serialize;
 

@@ -15,7 +15,8 @@ use super::{
         setting::SettingsVersion,
     },
 };
-use bulkhead_model::api::control_plane::{AccountState, CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::api::control_plane::AccountState;
 pub use bulkhead_replica::record::{Record, decode, encode};
 use bulkhead_replica::{later_fields, records};
 

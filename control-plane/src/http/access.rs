@@ -15,11 +15,8 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{
-    FleetId,
-    api::control_plane::{CreatedSession, Role},
-    headers,
-};
+use bulkhead_api::{CreatedSession, Role};
+use bulkhead_model::{FleetId, headers};
 use bulkhead_service::auth::{self, Token};
 use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};

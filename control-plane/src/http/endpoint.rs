@@ -1,7 +1,7 @@
 //! A call of the API with its types. The server registers a handler for it, the OpenAPI document describes it, and the command line calls it.
 
 use super::access::Access;
-use bulkhead_model::api::control_plane::Role;
+use bulkhead_api::Role;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{fmt::Display, marker::PhantomData};

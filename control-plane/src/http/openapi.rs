@@ -6,10 +6,8 @@ use super::{
     endpoint::{Call, Endpoint},
     routes::Described,
 };
-use bulkhead_model::api::{
-    control_plane::{IDEMPOTENCY_KEY, Role},
-    error::ApiError,
-};
+use bulkhead_api::Role;
+use bulkhead_model::api::{control_plane::IDEMPOTENCY_KEY, error::ApiError};
 use http::Method;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};

@@ -11,9 +11,9 @@ use crate::{
     },
     limits::{CHANGES_KEPT, CLAIMS_PER_ACCOUNT_MAX, KEYS_PER_ACCOUNT_MAX},
 };
+use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
-    AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, CellNode, CellState},
+    AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp, api::control_plane::AccountState,
 };
 use bulkhead_replica::{Machine as _, MemoryStore};
 

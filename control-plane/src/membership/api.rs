@@ -14,11 +14,12 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::Status;
 use bulkhead_model::{
     NodeId,
     api::{
         cell::{Member, NodeJobs},
-        control_plane::{Process, Status},
+        control_plane::Process,
     },
 };
 use bulkhead_service::build;

@@ -1,10 +1,8 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::{
-    cell::{Member, NodeJobs},
-    control_plane::Status,
-};
+use bulkhead_api::Status;
+use bulkhead_model::api::cell::{Member, NodeJobs};
 
 pub const REPLACE_NODE: Endpoint<Member, Status, 1> =
     Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.").admin();

@@ -1,12 +1,8 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::{
-    control_plane::{MetricsTarget, ReportTlsCertificates},
-    health::Health,
-    slo::SloReport,
-    usage::UsageReport,
-};
+use bulkhead_api::{MetricsTarget, health::Health, slo::SloReport};
+use bulkhead_model::api::{control_plane::ReportTlsCertificates, usage::UsageReport};
 
 pub const ACCOUNT_USAGE: Endpoint<(), UsageReport, 1> =
     Endpoint::get("/v1/accounts/{account}/usage", "Get an account's storage, requests and traffic over time.").query(

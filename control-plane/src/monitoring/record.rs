@@ -7,11 +7,8 @@ use crate::{
     },
     limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS},
 };
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::slo::{Breach, Budget, CellSlo},
-    certification::Slo,
-};
+use bulkhead_api::slo::{Breach, Budget, CellSlo};
+use bulkhead_model::{CellId, Timestamp, certification::Slo};
 use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

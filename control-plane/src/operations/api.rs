@@ -16,7 +16,7 @@ use crate::{
     limits::AUDIT_PER_ANSWER,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::api::control_plane::Operation;
+use bulkhead_api::Operation;
 use http::StatusCode;
 
 /// A response with status 202 and the operation that the request has started.

@@ -9,9 +9,10 @@ use crate::directory::{
     record::{self, Account, Cell, Key, KeyState},
     rules::{account, load},
 };
+use bulkhead_api::{Considered, Placed};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::control_plane::{AccountState, Considered, Figures, Placed, Quota},
+    api::control_plane::{AccountState, Figures, Quota},
 };
 use bulkhead_replica::StoreError;
 

@@ -1,7 +1,7 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::control_plane::Fleet;
+use bulkhead_api::Fleet;
 
 pub const FLEET: Endpoint<(), Fleet> =
     Endpoint::get("/v1/fleet", "Get the usage, capacity and next automatic step of every cell.");

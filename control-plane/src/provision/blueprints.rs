@@ -5,7 +5,8 @@ use super::{
     local::files::{blueprint_file, private_dir, replace, to_toml},
 };
 use crate::directory::{read, record::Cell, rules::cell};
-use bulkhead_model::{Blueprint, CellId, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::{Blueprint, CellId};
 use bulkhead_replica::Reader;
 use std::{
     fs, io,

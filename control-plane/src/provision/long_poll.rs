@@ -10,7 +10,8 @@ use crate::{
     },
     limits::hosts::{HEARTBEAT, ORDERS_CHECK_INTERVAL},
 };
-use bulkhead_model::{CellId, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::CellId;
 use bulkhead_replica::StoreError;
 use parking_lot::Mutex;
 use serde::Serialize;

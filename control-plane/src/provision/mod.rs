@@ -19,7 +19,8 @@ pub mod tokens;
 
 use crate::directory::{Directory, DirectoryError, record::Cell};
 use blueprints::Blueprints;
-use bulkhead_model::{Blueprint, CellId, api::control_plane::CellNode, blueprint::BlueprintError};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
 use bulkhead_replica::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;

@@ -6,7 +6,8 @@
 use super::ProvisionError;
 use crate::directory::record::Cell;
 use async_trait::async_trait;
-use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The result of a call that may take several passes.

@@ -9,7 +9,8 @@ use crate::{
     limits::hosts::{CALL_TIMEOUT, READINESS_BYTES_MAX},
 };
 use async_trait::async_trait;
-use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::client::{Client, full};
 use http::Method;
 use std::{net::SocketAddr, path::PathBuf};

@@ -1,7 +1,7 @@
 //! API endpoints for recovery and write-offs, shared by the server and the CLI.
 
 use crate::{bootstrap::CellAt, http::endpoint::Endpoint};
-use bulkhead_model::api::control_plane::{AtStake, Operation, Recovery, WrittenOffAccount};
+use bulkhead_api::{AtStake, Operation, Recovery, WrittenOffAccount};
 
 pub const AT_STAKE: Endpoint<(), AtStake, 1> =
     Endpoint::get("/v1/cells/{cell}/write-off", "Show what would be lost by writing off the cell.");

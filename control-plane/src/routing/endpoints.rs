@@ -1,10 +1,11 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
+use bulkhead_api::DnsPage;
 use bulkhead_model::{
     RoutingTable,
     api::{
-        control_plane::{Changes, DnsPage, DnsZone},
+        control_plane::{Changes, DnsZone},
         endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
     },
     routing::TableDigest,

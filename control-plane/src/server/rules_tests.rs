@@ -7,11 +7,8 @@ use crate::{
     context::dns::{DnsConfig, PublishedRouter},
     testing::{ADMIN, BLUEPRINT, BUILD, MACHINE, World},
 };
-use bulkhead_model::{
-    Blueprint,
-    api::control_plane::{CellState, ClosedBy, DnsName, DnsPage},
-    certificate::Statement,
-};
+use bulkhead_api::{CellState, ClosedBy, DnsName, DnsPage, certificate::Statement};
+use bulkhead_model::Blueprint;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;

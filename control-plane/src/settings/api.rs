@@ -26,9 +26,10 @@ use axum::{
     Extension, Json,
     extract::{Path, State},
 };
+use bulkhead_api::{RollBackSetting, SetSetting, Setting, Target};
 use bulkhead_model::{
     CellId,
-    api::control_plane::{RollBackSetting, SetSetting, Setting, SettingsFor, Target},
+    api::control_plane::SettingsFor,
     settings::{self, KNOWN, Reader, Rule, SettingValue},
 };
 use bulkhead_replica::View;

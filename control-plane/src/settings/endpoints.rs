@@ -1,7 +1,8 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::control_plane::{RollBackSetting, SetSetting, Setting, SettingsFor};
+use bulkhead_api::{RollBackSetting, SetSetting, Setting};
+use bulkhead_model::api::control_plane::SettingsFor;
 
 pub const LIST: Endpoint<(), Vec<Setting>> =
     Endpoint::get("/v1/settings", "List settings with their values and rollouts.");

@@ -1,7 +1,7 @@
 //! A setting as the directory stores it.
 
 use crate::directory::format::V3;
-use bulkhead_model::api::control_plane::{ConfiguredValues, PastValues, Rollout};
+use bulkhead_api::{ConfiguredValues, PastValues, Rollout};
 use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! What a cell must show before it may take tenants: its latency objectives, and the certification run that tests them.
 //!
-//! The load test reads these figures, measures, and writes a [`crate::certificate::Certificate`]. Without them no cell can be certified.
+//! The load test reads these figures, measures, and writes a certificate. Without them no cell can be certified.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Types shared by all Bulkhead programs: ids, names, blueprint, certificate, routing table, wire types.
+//! Types shared by all Bulkhead programs: ids, names, blueprint, routing table, wire types.
 //!
 //! No I/O, no clock, no tokio: code that needs one of those belongs to the crate that uses the type.
 
@@ -6,7 +6,6 @@ pub mod account_limits;
 pub mod api;
 pub mod blueprint;
 mod blueprint_sizes;
-pub mod certificate;
 pub mod certification;
 pub mod comparison;
 pub mod erasure;
@@ -32,7 +31,6 @@ pub mod tombstone;
 
 pub use account_limits::{AccountLimits, Limit, Limits};
 pub use blueprint::Blueprint;
-pub use certificate::{Certificate, SigningKey, VerifyingKey};
 pub use ids::{AccessKeyId, AccountId, Az, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, RequestId};
 pub use network::Network;
 pub use routing::RoutingTable;

@@ -5,13 +5,14 @@ mod replace;
 
 use super::{CliError, Connection, Output, Settings, output::time};
 use crate::endpoints::recovery;
+use bulkhead_api::Recovery;
 use bulkhead_control_plane::{
     bootstrap::{BootstrapMode, CellAt},
     config::Config,
     provision::hosts::home::Home,
     recovery::snapshot::{DirectorySnapshot, SnapshotError},
 };
-use bulkhead_model::{api::control_plane::Recovery, text::count};
+use bulkhead_model::text::count;
 use bulkhead_service::{config, durable};
 use clap::Subcommand;
 pub use recover::config_of;

@@ -3,6 +3,7 @@
 
 use super::{Settings, taken, text};
 use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
+use bulkhead_api::Recovery;
 use bulkhead_control_plane::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     config::Config,
@@ -15,7 +16,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_model::{
     FleetId,
-    api::{cell::NodeStatus, control_plane::Recovery},
+    api::cell::NodeStatus,
     text::{count, duration},
 };
 use bulkhead_service::{client::Client, config, env::Clock, tls::Mutual};

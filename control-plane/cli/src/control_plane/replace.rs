@@ -2,6 +2,7 @@
 
 use super::Settings;
 use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, question::Yes};
+use bulkhead_api::Status;
 use bulkhead_control_plane::{
     bootstrap::{self, BootstrapMode},
     config::Config,
@@ -12,10 +13,7 @@ use bulkhead_control_plane::{
         run_file::{Role, RunFile},
     },
 };
-use bulkhead_model::{
-    Az, NodeId,
-    api::{cell::Member, control_plane::Status},
-};
+use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{config, env::Clock};
 use clap::Args;
 use std::{

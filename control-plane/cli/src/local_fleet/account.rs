@@ -6,12 +6,11 @@ use super::{
     layout::Layout,
 };
 use crate::{CliError, Connection, endpoints::accounts};
+use bulkhead_api::{Account, CreateAccount, CreatedAccount, CreatedKey};
 use bulkhead_control_plane::provision::local::files::replace;
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{
-        Account, AccountState, CreateAccount, CreatedAccount, CreatedKey, Dimension, Quota, Reservation,
-    },
+    api::control_plane::{AccountState, Dimension, Quota, Reservation},
 };
 use std::fs;
 

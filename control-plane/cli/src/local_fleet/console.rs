@@ -9,11 +9,11 @@ use super::{
 };
 use crate::{CliError, Connection, Output, Settings};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use bulkhead_api::{CreateSession, CreatedSession};
 use bulkhead_control_plane::{
     access::endpoints::CREATE_SESSION,
     s3::{Signer, responses},
 };
-use bulkhead_model::api::control_plane::{CreateSession, CreatedSession};
 use bulkhead_service::{
     client::{Client, full},
     env::Clock,

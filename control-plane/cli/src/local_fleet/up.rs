@@ -14,6 +14,7 @@ use crate::{
     endpoints::{cells, rollouts},
     limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX},
 };
+use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
     bootstrap::BootstrapMode,
     directory::rules::cell,
@@ -25,10 +26,7 @@ use bulkhead_control_plane::{
         run_file::{Role, RunFile},
     },
 };
-use bulkhead_model::{
-    Timestamp,
-    api::control_plane::{Cell, CellState, ClosedBy, StampCell},
-};
+use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
     auth::Token,

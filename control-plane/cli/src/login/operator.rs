@@ -6,10 +6,8 @@ use super::{
     store::{OperatorLogin, Store},
 };
 use crate::{CliError, Output, Settings, output::time};
-use bulkhead_model::{
-    Timestamp,
-    api::control_plane::{CreateSession, CreatedSession, Role},
-};
+use bulkhead_api::{CreateSession, CreatedSession, Role};
+use bulkhead_model::Timestamp;
 use bulkhead_service::{
     auth::Token,
     client::{Body, Client, ClientError, Transport},

@@ -7,7 +7,8 @@ use crate::{
     CliError,
     limits::{LOGIN_LOCK_PAUSE, LOGIN_LOCK_TIMEOUT},
 };
-use bulkhead_model::{AccountId, api::control_plane::CreatedSession};
+use bulkhead_api::CreatedSession;
+use bulkhead_model::AccountId;
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
 use std::{

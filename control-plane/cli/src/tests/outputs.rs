@@ -3,8 +3,9 @@
 use super::assert_snapshot;
 use crate::{Arguments, Settings, error_report, run};
 use axum::{Json, Router, extract::Query, routing::get};
+use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::provision::local::plan::loopback;
-use bulkhead_model::{AccountId, Timestamp, api::control_plane::AuditEntry};
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_service::{
     Env,
     http::{self as serving, Options},

@@ -12,7 +12,8 @@ use crate::{
     limits::AUDIT_PER_ANSWER,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{AccountId, Timestamp, api::control_plane::AuditEntry};
+use bulkhead_api::AuditEntry;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
 use serde::Deserialize;
 use serde_json::Value;

@@ -11,12 +11,10 @@ use crate::{
     limits::CELLS_SEARCHED_AT_ONCE,
 };
 use axum::{Json, extract::State};
+use bulkhead_api::CellState;
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::{
-        audit::{FindChanges, FoundChanges},
-        control_plane::CellState,
-    },
+    api::audit::{FindChanges, FoundChanges},
 };
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;

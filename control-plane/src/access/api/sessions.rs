@@ -11,7 +11,7 @@ use axum::{
     body::{self, Body},
     extract::State,
 };
-use bulkhead_model::api::control_plane::{CreateSession, CreatedSession};
+use bulkhead_api::{CreateSession, CreatedSession};
 use http::{HeaderMap, StatusCode, header};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};

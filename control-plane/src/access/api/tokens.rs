@@ -14,10 +14,8 @@ use axum::{
     Extension, Json,
     extract::{Path, State},
 };
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{CreateToken, CreatedToken, Role, Token},
-};
+use bulkhead_api::{CreateToken, CreatedToken, Role, Token};
+use bulkhead_model::CellId;
 use http::StatusCode;
 
 pub async fn create(

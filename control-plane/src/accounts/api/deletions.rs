@@ -11,10 +11,8 @@ use crate::{
     operations::{self, api::Accepted},
 };
 use axum::extract::State;
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{Account, AccountState},
-};
+use bulkhead_api::Account;
+use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use serde::Deserialize;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;

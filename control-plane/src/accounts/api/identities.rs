@@ -19,11 +19,11 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::{CreateUser, CreateUserKey};
 use bulkhead_model::{
     AccountId, CellId,
     api::{
         cell::{AccessExplained, CreatedUserKey, ExplainAccess, User, UserChange, UserKey, UsersChanged},
-        control_plane::{CreateUser, CreateUserKey},
         error::UNKNOWN,
     },
 };

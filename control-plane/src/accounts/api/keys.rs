@@ -18,12 +18,10 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::{CreatedKey, Key, KeyOwner};
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::{
-        cell::{NewKey, PutKey},
-        control_plane::{CreatedKey, Key, KeyOwner},
-    },
+    api::cell::{NewKey, PutKey},
 };
 use http::StatusCode;
 

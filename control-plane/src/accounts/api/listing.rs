@@ -7,7 +7,8 @@ use crate::{
     limits::ACCOUNTS_PER_ANSWER,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{AccountId, api::control_plane::Account};
+use bulkhead_api::Account;
+use bulkhead_model::AccountId;
 use serde::Deserialize;
 use std::num::NonZeroUsize;
 

@@ -30,11 +30,12 @@ use crate::{
     secrets,
 };
 use axum::{Json, extract::State};
+use bulkhead_api::{Account, CreateAccount, CreatedAccount, Explained};
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::{
         cell::{NewKey, PutKey},
-        control_plane::{Account, AccountState, CreateAccount, CreatedAccount, Explained, Quota},
+        control_plane::{AccountState, Quota},
     },
 };
 use bulkhead_replica::{Reader, StoreError};

@@ -13,9 +13,10 @@ use crate::{
     },
 };
 use axum::extract::State;
+use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{Account, Figures, Reservation},
+    api::control_plane::{Figures, Reservation},
 };
 
 /// Replaces what is reserved for an account, if its cell has that much. Recorded first, like limits.

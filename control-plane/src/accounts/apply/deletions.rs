@@ -13,10 +13,8 @@ use crate::{
         rules::{account, cell},
     },
 };
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{AccountState, OperationKind, OperationState},
-};
+use bulkhead_api::{OperationKind, OperationState};
+use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use std::time::Duration;
 
 /// Deletes an account whose data is kept for `keep_seconds`. May be repeated, which does not extend that time.

@@ -8,9 +8,10 @@ use crate::{
     },
     machine::tests::{Fleet, account, cell, key, new_account},
 };
+use bulkhead_api::OperationState;
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{AccountState, OperationState, Quota},
+    api::control_plane::{AccountState, Quota},
 };
 
 const WEEK_SECONDS: u64 = 7 * 24 * 60 * 60;

@@ -20,9 +20,10 @@ use crate::{
     limits::KEYS_PER_ACCOUNT_MAX,
     placement::{self, apply::check_unused},
 };
+use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::control_plane::{AccountState, OperationState},
+    api::control_plane::AccountState,
     routing::{Change, Home},
 };
 use bulkhead_replica::StoreError;

@@ -11,9 +11,10 @@ use crate::{
     },
     placement,
 };
+use bulkhead_api::OperationKind;
 use bulkhead_model::{
     AccessKeyId, AccountId,
-    api::control_plane::{AccountState, OperationKind, Quota},
+    api::control_plane::{AccountState, Quota},
 };
 use bulkhead_replica::StoreError;
 

@@ -10,7 +10,8 @@ use crate::{
     directory::{command::Refusal, read},
     http::error::Failure,
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::Reader;
 
 /// Refuses to undelete an account whose cell is being written off.

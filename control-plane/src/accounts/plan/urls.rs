@@ -1,10 +1,8 @@
 //! Finds the URLs at which an account's clients reach its cell directly.
 
 use crate::{context::Context, limits::ENDPOINT_LOOKUP_TIMEOUT};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::{control_plane::CellNode, endpoint::EndpointStatus},
-};
+use bulkhead_api::CellNode;
+use bulkhead_model::{AccountId, CellId, api::endpoint::EndpointStatus};
 use futures::future::join_all;
 use tokio::time::timeout;
 

@@ -18,12 +18,10 @@ use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId,
-    api::{
-        cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk},
-        control_plane::CellNode,
-    },
+    api::cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk},
 };
 
 type NodePath = Path<(String, u64)>;

@@ -33,11 +33,8 @@ use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{
-    Blueprint, CellId, NodeId,
-    api::control_plane::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell},
-    text,
-};
+use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell};
+use bulkhead_model::{Blueprint, CellId, NodeId, text};
 use bytes::Bytes;
 use http::{StatusCode, header};
 

@@ -12,7 +12,8 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_model::{CellId, api::control_plane::NodeQuarantine};
+use bulkhead_api::NodeQuarantine;
+use bulkhead_model::CellId;
 use http::StatusCode;
 
 pub async fn list(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<NodeQuarantine>> {

@@ -13,11 +13,8 @@ use crate::{
     limits::CELLS_MAX,
     rollouts,
 };
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{CellState, Figures, OperationKind, OperationState},
-    routing::Change,
-};
+use bulkhead_api::{CellState, OperationKind, OperationState};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Figures, routing::Change};
 use bulkhead_replica::StoreError;
 
 /// Records a cell to be stamped. For a cell that is known already, returns its operation, or retries it if it failed.

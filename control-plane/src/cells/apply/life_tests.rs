@@ -8,9 +8,10 @@ use crate::{
     },
     machine::tests::{Fleet, account, key, node},
 };
+use bulkhead_api::{CellState, ClosedBy, OperationState};
 use bulkhead_model::{
     AccountLimits, CellId, Timestamp,
-    api::control_plane::{CellState, ClosedBy, Figures, OperationState, Quota},
+    api::control_plane::{Figures, Quota},
 };
 
 const DAY: u64 = 24 * 60 * 60 * 1_000;

@@ -19,9 +19,9 @@ use crate::{
     },
     limits::CELLS_MAX,
 };
+use bulkhead_api::{CellNode, CellState, OperationState};
 use bulkhead_model::{
     CellId,
-    api::control_plane::{CellNode, CellState, OperationState},
     routing::{Change, NodeRoute},
 };
 

@@ -10,10 +10,8 @@ use crate::{
         rules::cell,
     },
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::control_plane::{CellNode, OperationKind, OperationState, ReplaceStep, Replacement},
-};
+use bulkhead_api::{CellNode, OperationKind, OperationState, ReplaceStep, Replacement};
+use bulkhead_model::{CellId, NodeId};
 
 /// Starts replacing `node` by one with the next id.
 pub fn begin(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {

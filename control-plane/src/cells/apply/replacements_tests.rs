@@ -7,10 +7,8 @@ use crate::{
     },
     machine::tests::Fleet,
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::control_plane::{CellNode, CellState, ReplaceStep},
-};
+use bulkhead_api::{CellNode, CellState, ReplaceStep};
+use bulkhead_model::{CellId, NodeId};
 
 fn c1() -> CellId {
     "c1".parse().expect("a label")

@@ -36,12 +36,10 @@ use crate::{
         nodes::{Of, Progress},
     },
 };
+use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::{
-        cell::{Form, HeldAccount, Member},
-        control_plane::{CellNode, CellState},
-    },
+    api::cell::{Form, HeldAccount, Member},
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::{FutureExt as _, future::join_all};
@@ -368,7 +366,7 @@ impl CellKeeper {
 
     async fn note(&self, cell: &Cell, step: String) -> Result<(), DirectoryError> {
         let Some(operation) = cell.operation else { return Ok(()) };
-        let state = bulkhead_model::api::control_plane::OperationState::Running;
+        let state = bulkhead_api::OperationState::Running;
         self.directory.propose(Command::NoteOperation { operation, step: Some(step), state }).await.map(|_| ())
     }
 

@@ -13,12 +13,10 @@ use crate::{
     limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
 };
+use bulkhead_api::{CellNode, OperationState, ReplaceStep, Replacement};
 use bulkhead_model::{
     CellId, NodeId,
-    api::{
-        cell::{Member, NodeStatus, ScrubRequest, Voters},
-        control_plane::{CellNode, OperationState, ReplaceStep, Replacement},
-    },
+    api::cell::{Member, NodeStatus, ScrubRequest, Voters},
 };
 use futures::future::join_all;
 

@@ -11,12 +11,10 @@ use axum::{
     extract::State,
     routing::{get, post, put},
 };
+use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     NodeId,
-    api::{
-        cell::{CellUsage, Member, NodeStatus, Voters},
-        control_plane::{CellNode, CellState},
-    },
+    api::cell::{CellUsage, Member, NodeStatus, Voters},
 };
 use bulkhead_service::http::{self as server, Options};
 use http::{Method, StatusCode};

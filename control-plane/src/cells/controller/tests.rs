@@ -21,12 +21,10 @@ use axum::{
     Json, Router,
     routing::{get, post},
 };
+use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
-    api::{
-        cell::{CellUsage, HeldAccount, NodeStatus},
-        control_plane::{CellNode, CellState},
-    },
+    api::cell::{CellUsage, HeldAccount, NodeStatus},
 };
 use bulkhead_service::http::{self, Options};
 use std::{

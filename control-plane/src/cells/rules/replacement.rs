@@ -14,12 +14,10 @@
 //! Shards are rebuilt without the old node. Joining therefore ends only when the other nodes of a coded cell have
 //! verified their shards and repaired enough of them.
 
+use bulkhead_api::{CellNode, ReplaceStep};
 use bulkhead_model::{
     NodeId,
-    api::{
-        cell::{Member, NodeStatus},
-        control_plane::{CellNode, ReplaceStep},
-    },
+    api::cell::{Member, NodeStatus},
     erasure::Scheme,
     text,
 };

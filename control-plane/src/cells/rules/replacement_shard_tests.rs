@@ -1,14 +1,8 @@
 //! Tests of the conditions under which node 4 replaces node 1 in a coded cell of three.
 
 use super::replacement::{Action, Seen, tests::status};
-use bulkhead_model::{
-    NodeId,
-    api::{
-        cell::NodeStatus,
-        control_plane::{CellNode, ReplaceStep},
-    },
-    erasure::Scheme,
-};
+use bulkhead_api::{CellNode, ReplaceStep};
+use bulkhead_model::{NodeId, api::cell::NodeStatus, erasure::Scheme};
 
 /// Calls `check` with a verified cell in which the old node serves until it has left, and node 3 lacks `missing` shards.
 fn with_cell(step: ReplaceStep, missing: u64, check: impl FnOnce(Seen<'_>)) {

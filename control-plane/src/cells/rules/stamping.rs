@@ -5,7 +5,8 @@ use crate::{
     directory::rules::cell,
     limits::CERTIFICATION_DEADLINE,
 };
-use bulkhead_model::{CellId, api::control_plane::CellState, text};
+use bulkhead_api::CellState;
+use bulkhead_model::{CellId, text};
 use std::time::Duration;
 
 /// State of a cell's certification.

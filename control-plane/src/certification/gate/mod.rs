@@ -8,9 +8,9 @@
 //! must have been proven in some cell with the same blueprint ([`vouched`]).
 
 use crate::directory::record::Certified;
+use bulkhead_api::certificate::{self, Certificate, Expectations, ParseError, Reference, Statement, VerifyingKey};
 use bulkhead_model::{
-    CellId, Timestamp, VerifyingKey,
-    certificate::{self, Certificate, Expectations, ParseError, Reference, Statement},
+    CellId, Timestamp,
     certification::{Certification, Profile},
 };
 use sha2::{Digest as _, Sha256};

@@ -1,11 +1,8 @@
 //! Tests of the gate: each changes one property of a certificate that is otherwise admitted.
 
 use super::*;
-use bulkhead_model::{
-    SigningKey,
-    certificate::{BANDED, CERTIFICATE_VERSION, Criterion, Machine, PhaseFigures, Threshold},
-    certification::Phase,
-};
+use bulkhead_api::certificate::{BANDED, CERTIFICATE_VERSION, Criterion, Machine, PhaseFigures, SigningKey, Threshold};
+use bulkhead_model::certification::Phase;
 use std::{collections::BTreeMap, time::Duration};
 
 pub const SEED: [u8; 32] = [7; 32];

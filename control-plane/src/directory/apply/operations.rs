@@ -5,7 +5,7 @@ use crate::directory::{
     command::{Done, Refusal},
     read,
 };
-use bulkhead_model::api::control_plane::{OperationKind, OperationState};
+use bulkhead_api::{OperationKind, OperationState};
 
 /// Starts an operation.
 pub fn begin(set: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> Decision {

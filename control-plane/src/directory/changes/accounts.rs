@@ -2,10 +2,8 @@
 
 use super::Listeners;
 use crate::directory::{format, keys, read, record::Cell};
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{CellNode, CellState},
-};
+use bulkhead_api::{CellNode, CellState};
+use bulkhead_model::AccountId;
 use bulkhead_replica::Family;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use crate::{
     machine::tests::{account, cell, key},
     testing::World,
 };
-use bulkhead_model::api::control_plane::{CellState, ClosedBy};
+use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_replica::{Family, Observer as _, StoreError};
 use futures::FutureExt as _;
 

@@ -7,11 +7,10 @@ pub use disaster::DisasterCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V12};
 use super::record::{Answered, Certified};
+use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, Target};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
-    api::control_plane::{
-        AccountState, CellNode, CellState, Figures, OperationKind, OperationState, Quota, ReplaceStep, Role, Target,
-    },
+    api::control_plane::{AccountState, Figures, Quota},
     settings::SettingValue,
 };
 use probes::ProbeNote;

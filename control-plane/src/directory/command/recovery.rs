@@ -1,11 +1,12 @@
 //! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Formats are frozen.
 
 use crate::limits::RECORD_BYTES_MAX_V11;
+use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::{
         cell::HeldAccount,
-        control_plane::{CellNode, Figures, Quota},
+        control_plane::{Figures, Quota},
     },
 };
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,7 @@
 //! Records of the backups of accounts, and of restores from them.
 
-use bulkhead_model::{
-    CellId, Epoch, Timestamp,
-    api::control_plane::{BackupRestore, BackupScope, BackupTarget},
-};
+use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
+use bulkhead_model::{CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// What is backed up, and where to.

@@ -2,7 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_model::{Az, CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Az, CellId, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;

@@ -3,12 +3,12 @@
 //! Written through [`super::format`]; fields and variants may only be added together with a new format version.
 
 use super::rules::load::{self, Load, SOFT_LIMITS};
+use bulkhead_api::{
+    CellNode, CellState, ClosedBy, OperationKind, OperationState, OperationStep, Placed, Replacement, Role,
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{
-        AccountState, CellNode, CellState, ClosedBy, Figures, OperationKind, OperationState, OperationStep, Placed,
-        Quota, Replacement, Role,
-    },
+    api::control_plane::{AccountState, Figures, Quota},
     routing::Change,
 };
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,8 @@
 //! Records of moves between cells, of the copies that they leave, and of cells that are being drained.
 
 use crate::limits::{backups::EPOCHS_SKIPPED, standbys::EPOCHS_SKIPPED_ON_HOLD};
-use bulkhead_model::{
-    CellId, Epoch, Timestamp,
-    api::control_plane::{Figures, InSync},
-};
+use bulkhead_api::InSync;
+use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::Move;
 use serde::{Deserialize, Serialize};
 

@@ -3,10 +3,8 @@
 //! Each transition is recorded before the next step begins, so that work resumes there after a crash. A cell becomes `Active` in two ways only: with a
 //! verified certificate, or because the configuration requires none.
 
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{CellState, ClosedBy},
-};
+use bulkhead_api::{CellState, ClosedBy};
+use bulkhead_model::{CellId, Timestamp};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// A name that a new cell may not have.

@@ -27,7 +27,8 @@ use axum::{
     extract::{DefaultBodyLimit, State},
     routing::post,
 };
-use bulkhead_model::{NodeId, api::control_plane::Role};
+use bulkhead_api::Role;
+use bulkhead_model::NodeId;
 use bulkhead_service::{auth::Token, build};
 use std::collections::BTreeMap;
 

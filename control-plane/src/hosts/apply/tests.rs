@@ -22,10 +22,8 @@ use crate::{
         reports::Reports,
     },
 };
-use bulkhead_model::{
-    Az, Blueprint, HostName, NodeId, Timestamp,
-    api::control_plane::{CellNode, CellState},
-};
+use bulkhead_api::{CellNode, CellState};
+use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
 
 const GIB: u64 = 1 << 30;
 

@@ -8,10 +8,8 @@ pub mod sso;
 use super::error::Failure;
 use crate::directory::caller::Caller;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bulkhead_model::{
-    Timestamp,
-    api::control_plane::{CreatedSession, Role},
-};
+use bulkhead_api::{CreatedSession, Role};
+use bulkhead_model::Timestamp;
 use bulkhead_oidc::{AllowedHosts, TokenError, Verifier};
 use bulkhead_service::{Env, auth::Token, env::Clock};
 use ring::hmac::{self, HMAC_SHA256};

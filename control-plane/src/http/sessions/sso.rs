@@ -7,7 +7,7 @@ use crate::{
     http::error::Failure,
     limits::sessions::{PERSON_NAME_BYTES_MAX, SESSION_GROUPS_MAX},
 };
-use bulkhead_model::api::control_plane::Role;
+use bulkhead_api::Role;
 use bulkhead_oidc::{AllowedHosts, Claims};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use schemars::JsonSchema;

@@ -8,9 +8,10 @@ use crate::directory::{
     format::{Record, decode, encode},
     record::{Account, Bucket, Cell, EmailHolder, Key, KeyState, Meta, PublishedChange},
 };
+use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, CellNode, CellState, ReplaceStep, Replacement},
+    api::control_plane::AccountState,
     routing::{Change, Home, NodeRoute},
 };
 use std::{fmt::Debug, net::SocketAddr};

@@ -14,12 +14,12 @@ use crate::{
         standbys::{command::StandbyCommand, record::UnsentPage},
     },
 };
+use bulkhead_api::{
+    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, InSync, RestoreOutcome, Restored,
+};
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
-    api::control_plane::{
-        AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Figures, InSync, RestoreOutcome,
-        Restored, UnsentChange,
-    },
+    api::control_plane::{Figures, UnsentChange},
 };
 use bulkhead_moves::Move;
 

@@ -2,7 +2,8 @@
 
 use super::{Lines, account};
 use crate::transfers::backups::{command::BackupCommand, record::BackupRecord};
-use bulkhead_model::{Timestamp, api::control_plane::AccountBackup};
+use bulkhead_api::AccountBackup;
+use bulkhead_model::Timestamp;
 
 #[test]
 fn the_markers_of_backups_have_the_bytes_they_were_released_with() {

@@ -2,10 +2,8 @@
 
 use super::{Lines, cell};
 use crate::{directory::command::Envelope, transfers::standbys::command::StandbyCommand};
-use bulkhead_model::{
-    AccountId, Epoch, Timestamp,
-    api::control_plane::{Figures, InSync},
-};
+use bulkhead_api::InSync;
+use bulkhead_model::{AccountId, Epoch, Timestamp, api::control_plane::Figures};
 
 #[test]
 fn standby_commands_have_the_bytes_they_were_released_with() {

@@ -8,12 +8,10 @@ use crate::directory::{
         KeyState, OperationRecord, TokenRecord, Vouched,
     },
 };
+use bulkhead_api::{CellState, ClosedBy, Considered, OperationKind, OperationState, OperationStep, Placed, Role};
 use bulkhead_model::{
     Epoch, NodeId, Timestamp,
-    api::control_plane::{
-        AccountState, CellState, ClosedBy, Considered, Dimension, Figures, OperationKind, OperationState,
-        OperationStep, Placed, Quota, Role,
-    },
+    api::control_plane::{AccountState, Dimension, Figures, Quota},
 };
 
 pub(super) fn figures() -> Figures {

@@ -8,9 +8,9 @@ use crate::{
     },
     settings::record::SettingRecord,
 };
+use bulkhead_api::{ConfiguredValues, PastValues, Rollout, Target, UpdatedCell};
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{ConfiguredValues, PastValues, Rollout, Target, UpdatedCell},
     settings::{SettingValue, Share, Value},
 };
 use std::collections::BTreeMap;

@@ -18,9 +18,10 @@ use crate::{
         },
     },
 };
+use bulkhead_api::CellState;
 use bulkhead_model::{
     ClaimId, Epoch, FleetId, NodeId, Timestamp,
-    api::control_plane::{AccountState, CellState, Figures},
+    api::control_plane::{AccountState, Figures},
 };
 
 const FLEET: FleetId = FleetId(0xAB);

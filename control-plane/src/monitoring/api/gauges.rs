@@ -6,7 +6,7 @@ use crate::{
     directory::{read, rules::cell},
     limits::OPERATIONS_CHECKED,
 };
-use bulkhead_model::api::control_plane::OperationState;
+use bulkhead_api::OperationState;
 use bulkhead_replica::StoreError;
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;

@@ -12,7 +12,7 @@ use crate::{
     http::{error::Reply, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_model::api::health::Health;
+use bulkhead_api::health::Health;
 
 pub fn routes(routes: Routes) -> Routes {
     routes

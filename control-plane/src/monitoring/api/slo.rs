@@ -7,13 +7,8 @@ use crate::{
     monitoring::{read::objectives, record::window_start},
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{
-    AccountId, CellId, Timestamp,
-    api::{
-        slo::{AccountSlo, Budget, CellSlo, SloReport},
-        usage::AskUsage,
-    },
-};
+use bulkhead_api::slo::{AccountSlo, Budget, CellSlo, SloReport};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::usage::AskUsage};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::{BTreeMap, btree_map::Entry};
 

@@ -6,7 +6,8 @@ use crate::{
     http::error::Reply,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::api::control_plane::{MetricsTarget, Process};
+use bulkhead_api::MetricsTarget;
+use bulkhead_model::api::control_plane::Process;
 
 pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
     let target = |address: std::net::SocketAddr, labels: &[(&str, String)]| MetricsTarget {

@@ -15,10 +15,8 @@ use crate::{
     directory::DirectoryError,
     limits::{HEALTH_INTERVAL, POLL_PAUSE, RECONCILE_INTERVAL, STAGGER_MAX, USAGE_INTERVAL},
 };
-use bulkhead_model::{
-    CellId,
-    api::health::{Health, Kind, Severity},
-};
+use bulkhead_api::health::{Health, Kind, Severity};
+use bulkhead_model::CellId;
 use bulkhead_service::jobs::Job;
 use std::time::Duration;
 

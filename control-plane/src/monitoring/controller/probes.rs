@@ -23,12 +23,8 @@ use crate::{
     rollouts::known_answers::{TestObject, element},
     s3::Signer,
 };
-use bulkhead_model::{
-    CellId,
-    api::health::{Health, Kind, Problem},
-    certification::Slo,
-    comparison, probe,
-};
+use bulkhead_api::health::{Health, Kind, Problem};
+use bulkhead_model::{CellId, certification::Slo, comparison, probe};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};

@@ -13,12 +13,12 @@ use crate::{
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
 use axum::{Json, Router, response::IntoResponse as _};
+use bulkhead_api::{CellNode, health::Kind};
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, Timestamp,
     api::{
         cell::{CellSummary, NodeJobs, NodeSummary},
-        control_plane::{CellNode, Figures},
-        health::Kind,
+        control_plane::Figures,
     },
 };
 use bulkhead_service::{

@@ -12,14 +12,8 @@ use crate::{
     recovery,
     transfers::moves,
 };
-use bulkhead_model::{
-    CellId, NodeId, Timestamp,
-    api::{
-        control_plane::Process,
-        health::{Health, Kind, Problem, Severity},
-    },
-    text,
-};
+use bulkhead_api::health::{Health, Kind, Problem, Severity};
+use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::Process, text};
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 use std::{collections::HashMap, time::Duration};
@@ -179,10 +173,8 @@ pub fn lasting(found: Vec<Found>, before: Option<&Health>, now: Timestamp) -> Ve
 mod tests {
     use super::lasting;
     use crate::monitoring::rules::Found;
-    use bulkhead_model::{
-        Timestamp,
-        api::health::{Health, Kind, Severity},
-    };
+    use bulkhead_api::health::{Health, Kind, Severity};
+    use bulkhead_model::Timestamp;
 
     #[test]
     fn a_problem_keeps_its_beginning_while_its_figures_change_and_the_worst_comes_first() {

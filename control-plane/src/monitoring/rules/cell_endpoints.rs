@@ -1,7 +1,8 @@
 //! Problems of a node's cell endpoint.
 
 use super::{Found, warning};
-use bulkhead_model::api::{endpoint::EndpointStatus, health::Kind};
+use bulkhead_api::health::Kind;
+use bulkhead_model::api::endpoint::EndpointStatus;
 
 /// Reports an endpoint that is not listening or cannot reach a router.
 pub fn of_endpoint(status: &EndpointStatus) -> Option<Found> {

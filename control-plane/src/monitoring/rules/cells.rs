@@ -2,14 +2,11 @@
 
 use super::{Found, outage, warning};
 use crate::{directory::record::Cell, limits::HEADROOM_LOW_PERCENT, monitoring::record::Probed};
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::{
-        cell::MemberRole,
-        control_plane::{CellState, ClosedBy},
-        health::{Kind, Severity},
-    },
+use bulkhead_api::{
+    CellState, ClosedBy,
+    health::{Kind, Severity},
 };
+use bulkhead_model::{CellId, Timestamp, api::cell::MemberRole};
 
 /// Problems of a cell as a whole. `down` says why none of its nodes serves requests.
 pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str>) -> Vec<Found> {

@@ -2,11 +2,8 @@
 
 use super::{Found, outage};
 use crate::limits::damage::DAMAGED_OBJECTS_SHOWN;
-use bulkhead_model::{
-    CellId,
-    api::{control_plane::DamagedObject, health::Kind},
-    text,
-};
+use bulkhead_api::health::Kind;
+use bulkhead_model::{CellId, api::control_plane::DamagedObject, text};
 
 /// Replaces the nodes' counts of lost chunks among the problems of a cell by the objects of those chunks. The counts stay if no object is known.
 pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], unavailable: &[DamagedObject], found: &mut Vec<Found>) {

@@ -1,11 +1,9 @@
 //! Problems of a node's disks, and of the chunks that it should hold.
 
 use super::{Found, NOTHING_YET, outage, warning};
+use bulkhead_api::health::Kind;
 use bulkhead_model::{
-    api::{
-        cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, Redundancy, ShardDisks},
-        health::Kind,
-    },
+    api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, Redundancy, ShardDisks},
     text,
 };
 use std::time::Duration;

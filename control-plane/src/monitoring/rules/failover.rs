@@ -1,10 +1,8 @@
 //! Tells the operator during an outage which copies could take over.
 
 use super::Found;
-use bulkhead_model::{
-    AccountId, CellId,
-    api::health::{Kind, Severity},
-};
+use bulkhead_api::health::{Kind, Severity};
+use bulkhead_model::{AccountId, CellId};
 use std::collections::BTreeSet;
 
 /// A complete copy of an account, to which the account can fail over.

@@ -25,10 +25,8 @@ pub use processes::{of_backup, of_certificates, of_host, of_processes};
 pub use queues::of_queues;
 pub use workers::{of_replication, of_worker};
 
-use bulkhead_model::{
-    api::health::{Kind, Severity},
-    text,
-};
+use bulkhead_api::health::{Kind, Severity};
+use bulkhead_model::text;
 
 /// A problem that somebody can fix.
 #[derive(Debug, Clone, PartialEq, Eq)]

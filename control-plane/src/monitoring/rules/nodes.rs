@@ -2,12 +2,10 @@
 
 use super::{Found, NOTHING_YET, outage, unknown, warning};
 use crate::limits::{CLOCK_APART, JOB_FAILURES_SHOWN};
+use bulkhead_api::health::Kind;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
-    api::{
-        cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
-        health::Kind,
-    },
+    api::cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
     text,
 };
 

@@ -10,14 +10,8 @@ use crate::{
     },
     limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
 };
-use bulkhead_model::{
-    AccountId, CellId, Timestamp,
-    api::{
-        control_plane::{OperationKind, OperationState},
-        health::Kind,
-    },
-    text,
-};
+use bulkhead_api::{OperationKind, OperationState, health::Kind};
+use bulkhead_model::{AccountId, CellId, Timestamp, text};
 use bulkhead_moves::{Move, Step};
 use std::time::Duration;
 
@@ -104,7 +98,7 @@ pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Time
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::control_plane::OperationStep;
+    use bulkhead_api::OperationStep;
 
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 

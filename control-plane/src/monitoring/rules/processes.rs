@@ -5,14 +5,8 @@ use crate::{
     limits::PRESENCE_LOST,
     provision::hosts::wire::{Host, HostState},
 };
-use bulkhead_model::{
-    NodeId, Timestamp,
-    api::{
-        control_plane::{Process, TlsStatus},
-        health::Kind,
-    },
-    text,
-};
+use bulkhead_api::{TlsStatus, health::Kind};
+use bulkhead_model::{NodeId, Timestamp, api::control_plane::Process, text};
 use std::time::Duration;
 
 /// Problems of routers and of the control plane's other nodes, by when each was last heard. `listening` says for how long this node has been listening.
@@ -106,7 +100,7 @@ pub fn of_host(host: &Host) -> Option<Found> {
 
 /// Certificates that expire soon or have expired.
 pub fn of_certificates(tls: &TlsStatus, now: Timestamp) -> Vec<Found> {
-    let one = |one: &bulkhead_model::api::control_plane::ExpiringTlsCertificate| {
+    let one = |one: &bulkhead_api::ExpiringTlsCertificate| {
         let date = crate::directory::rules::cell::time(one.expires_at);
         let help = if one.help.is_empty() { "bulkhead tls renew" } else { &one.help };
         match one.expires_at <= now {
@@ -140,7 +134,7 @@ pub fn of_backup(node: NodeId, age: Duration, every: Duration) -> Option<Found> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::health::Severity;
+    use bulkhead_api::health::Severity;
 
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 

@@ -12,14 +12,11 @@ use crate::{
     limits::{OPERATION_STUCK, standbys::IN_SYNC_OLD},
     transfers::backups::{archive::days, record::BackupRecord},
 };
-use bulkhead_model::{
-    AccountId, CellId, Timestamp,
-    api::{
-        control_plane::BackupRestore,
-        health::{Kind, Severity},
-    },
-    text,
+use bulkhead_api::{
+    BackupRestore,
+    health::{Kind, Severity},
 };
+use bulkhead_model::{AccountId, CellId, Timestamp, text};
 use std::time::Duration;
 
 fn warning(kind: Kind, subject: String, what: String, help: &str) -> Found {
@@ -174,7 +171,7 @@ pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::control_plane::{AccountBackup, BackupPoint};
+    use bulkhead_api::{AccountBackup, BackupPoint};
 
     #[test]
     fn starting_a_backup_does_not_hide_that_the_last_one_is_old() {

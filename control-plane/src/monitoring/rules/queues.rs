@@ -2,11 +2,11 @@
 
 use super::{Found, warning};
 use crate::directory::rules::cell::time;
+use bulkhead_api::health::Kind;
 use bulkhead_model::{
     CellId,
     api::{
         cell::{QueueFault, QueueProblem, QueueSurvey},
-        health::Kind,
         usage::QueueUsage,
     },
     text::{bytes, count},

@@ -8,7 +8,8 @@ mod tests {
         limits::BREACHES_MAX,
         monitoring::record::{DAY_MS, Probed},
     };
-    use bulkhead_model::{Timestamp, api::slo::CellSlo, certification::Slo};
+    use bulkhead_api::slo::CellSlo;
+    use bulkhead_model::{Timestamp, certification::Slo};
 
     fn note(requests: u64, failed: u64, cause: Option<&str>) -> ProbeNote {
         ProbeNote {

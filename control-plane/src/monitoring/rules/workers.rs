@@ -2,7 +2,7 @@
 
 use super::{Found, warning};
 use crate::directory::record::workers::{StalledReplication, WorkerRecord};
-use bulkhead_model::api::health::Kind;
+use bulkhead_api::health::Kind;
 
 pub fn of_worker(name: &str, record: &WorkerRecord) -> Option<Found> {
     record.down_since.map(|_| {

@@ -14,10 +14,8 @@ use crate::{
     http::{error::Reply, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{CellState, ClosedBy, Dimension, Fleet, FleetCell, FleetDimension},
-};
+use bulkhead_api::{CellState, ClosedBy, Fleet, FleetCell, FleetDimension};
+use bulkhead_model::{CellId, api::control_plane::Dimension};
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FLEET, show)

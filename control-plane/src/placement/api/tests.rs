@@ -6,12 +6,10 @@ use crate::{
     directory::command::Command,
     testing::{ADMIN, World},
 };
+use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, AccountLimits, CellId,
-    api::{
-        cell::CellUsage,
-        control_plane::{CellState, ClosedBy, Figures},
-    },
+    api::{cell::CellUsage, control_plane::Figures},
 };
 use http::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -25,10 +25,8 @@ use crate::{
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{CellState, ClosedBy},
-};
+use bulkhead_api::{CellState, ClosedBy};
+use bulkhead_model::{CellId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::{env::Clock, jobs::Job};
 use parking_lot::Mutex;

@@ -11,10 +11,8 @@ use crate::{
     placement::rules::{headroom::retry_pause, regions::Region},
     testing::World,
 };
-use bulkhead_model::api::{
-    cell::{CellUsage, StorageAmount},
-    control_plane::{CellState, ClosedBy},
-};
+use bulkhead_api::{CellState, ClosedBy};
+use bulkhead_model::api::cell::{CellUsage, StorageAmount};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, time::Duration};

@@ -4,10 +4,8 @@ use crate::{
     context::Context,
     directory::{record, rules::cell},
 };
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{CellCertificate, CellState, ClosedBy, Figures},
-};
+use bulkhead_api::{CellCertificate, CellState, ClosedBy};
+use bulkhead_model::{CellId, api::control_plane::Figures};
 
 /// Why a cell takes no accounts at all: it is closed or down. For a full cell the reason has the present usage.
 pub fn closed(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {

@@ -14,11 +14,8 @@ use crate::{
         regions::{self, Region, RegionCell},
     },
 };
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{BlueprintHeadroom, CellState, Figures, OperationKind},
-    blueprint::Capacity,
-};
+use bulkhead_api::{BlueprintHeadroom, CellState, OperationKind};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Figures, blueprint::Capacity};
 use bulkhead_replica::{Reader, StoreError};
 
 /// The regions, and the headroom of each region and blueprint with the next automatic step there.

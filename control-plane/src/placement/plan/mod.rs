@@ -16,9 +16,10 @@ use crate::{
     limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
 };
+use bulkhead_api::CreateAccount;
 use bulkhead_model::{
     AccessKeyId, AccountId, Blueprint, CellId,
-    api::control_plane::{CreateAccount, Dimension, Figures, Quota, Reservation},
+    api::control_plane::{Dimension, Figures, Quota, Reservation},
 };
 use bulkhead_replica::View;
 use futures::future::join_all;

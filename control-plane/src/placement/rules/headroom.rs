@@ -7,7 +7,8 @@ use crate::{
     directory::rules::load::{Load, amount},
     limits::{CELLS_GIVEN_UP_MAX, REOPEN_PERCENT, STAMP_ATTEMPTS, STAMP_PAUSE},
 };
-use bulkhead_model::api::control_plane::{CellState, ClosedBy, Figures};
+use bulkhead_api::{CellState, ClosedBy};
+use bulkhead_model::api::control_plane::Figures;
 use std::time::Duration;
 
 /// Position of the cell that takes an account wanting so much: the one with the most headroom, the earlier one when equal. `None` when no cell has room.

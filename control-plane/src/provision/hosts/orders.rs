@@ -18,7 +18,8 @@ use crate::{
         tokens::{self, derive},
     },
 };
-use bulkhead_model::{HostName, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::HostName;
 use bulkhead_replica::Reader;
 use bulkhead_service::auth::Token;
 use std::{fs, net::IpAddr, path::Path};

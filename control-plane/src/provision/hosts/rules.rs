@@ -5,7 +5,8 @@ use super::{
     wire::{Report, ports},
 };
 use crate::directory::record::hosts::{DesiredState, HostRecord, Turn};
-use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, text};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Az, Blueprint, HostName, NodeId, text};
 use std::net::SocketAddr;
 
 /// Nodes of a control plane that survives the loss of one.

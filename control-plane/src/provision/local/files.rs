@@ -4,7 +4,8 @@
 
 use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
-use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp};
 use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
 use serde::Serialize;
 use std::{

@@ -19,10 +19,8 @@ use super::{
 };
 use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
 use async_trait::async_trait;
-use bulkhead_model::{
-    Blueprint, CellId, NodeId,
-    api::control_plane::{CellNode, CellState},
-};
+use bulkhead_api::{CellNode, CellState};
+use bulkhead_model::{Blueprint, CellId, NodeId};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use process::{End, Processes, Spec, Started};

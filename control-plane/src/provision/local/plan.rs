@@ -2,7 +2,8 @@
 
 use super::ProvisionError;
 use crate::limits::PORTS_TRIED_MAX;
-use bulkhead_model::{Az, Blueprint, NodeId, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Az, Blueprint, NodeId};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 /// Listeners of one node: S3, admin, peer.

@@ -14,7 +14,8 @@ pub use command::TerraformError;
 
 use super::blueprints::Blueprints;
 use crate::limits::TERRAFORM_PAUSE;
-use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use schemars::JsonSchema;

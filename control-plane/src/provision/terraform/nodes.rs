@@ -12,7 +12,8 @@ use crate::{
     },
 };
 use async_trait::async_trait;
-use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl Terraform {

@@ -12,7 +12,8 @@ use crate::{
     limits::{TERRAFORM_ATTEMPTS, TERRAFORM_LOCK_TIMEOUT},
     provision::local::files::{private_dir, replace},
 };
-use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use bulkhead_api::CellNode;
+use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp};
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -200,7 +201,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::testing::BLUEPRINT;
-    use bulkhead_model::api::control_plane::CellState;
+    use bulkhead_api::CellState;
 
     fn node(number: u64) -> CellNode {
         let any = ([127, 0, 0, 1], 1).into();

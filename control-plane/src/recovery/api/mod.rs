@@ -27,7 +27,8 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{CellId, ClaimId, api::control_plane::Recovery};
+use bulkhead_api::Recovery;
+use bulkhead_model::{CellId, ClaimId};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;

@@ -17,14 +17,8 @@ use crate::{
     provision::local::Local,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::{
-        cell::StorageAmount,
-        control_plane::{AccountAtStake, AtStake, CellNode, WrittenOffAccount},
-    },
-    text,
-};
+use bulkhead_api::{AccountAtStake, AtStake, CellNode, WrittenOffAccount};
+use bulkhead_model::{AccountId, CellId, api::cell::StorageAmount, text};
 use bulkhead_service::client::ClientError;
 use futures::future::join_all;
 use http::Method;
@@ -146,7 +140,7 @@ async fn is_silent(cx: &Context, node: &CellNode) -> bool {
 mod tests {
     use super::*;
     use crate::{recovery::controller::write_off, testing::World};
-    use bulkhead_model::api::control_plane::CellState;
+    use bulkhead_api::CellState;
     use http::StatusCode;
     use serde_json::{Value, json};
 

@@ -29,9 +29,10 @@ use crate::{
     },
     transfers::moves,
 };
+use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
-    api::control_plane::{AccountState, CellState, ClosedBy, Figures},
+    api::control_plane::{AccountState, Figures},
     routing::{Change, Home},
 };
 use bulkhead_replica::StoreError;

@@ -12,9 +12,10 @@ use crate::{
     machine::tests::{Fleet, account, cell, key},
     routing,
 };
+use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
-    api::control_plane::{AccountState, CellNode, CellState, Figures, Quota},
+    api::control_plane::{AccountState, Figures, Quota},
 };
 
 const FLEET: FleetId = FleetId(7);

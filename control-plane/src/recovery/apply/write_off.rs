@@ -15,10 +15,8 @@ use crate::{
         rules::{account, cell as rules},
     },
 };
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{AccountState, CellState, OperationKind, OperationState},
-};
+use bulkhead_api::{CellState, OperationKind, OperationState};
+use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState};
 use std::collections::BTreeSet;
 
 /// Writes off a cell. Safe to retry.

@@ -7,10 +7,8 @@ use crate::{
     },
     machine::tests::{Fleet, account, cell, key},
 };
-use bulkhead_model::{
-    ClaimId, Timestamp,
-    api::control_plane::{CellState, OperationState},
-};
+use bulkhead_api::{CellState, OperationState};
+use bulkhead_model::{ClaimId, Timestamp};
 
 /// Two accounts in c1, one of them deleted, and one in c2. Each has a bucket.
 fn fleet() -> Fleet {

@@ -16,9 +16,9 @@ use crate::{
         },
     },
 };
+use bulkhead_api::CellState;
 use bulkhead_model::{
     CellId, ClaimId,
-    api::control_plane::CellState,
     holdings::HoldingsSum,
     tombstone::{Deleted, Tombstone},
 };

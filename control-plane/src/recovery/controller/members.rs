@@ -10,7 +10,8 @@ use crate::{
     limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
     recovery::plan::notes::Notes,
 };
-use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::{CellId, FleetId, Timestamp};
 use futures::FutureExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;

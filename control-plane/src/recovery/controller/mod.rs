@@ -30,9 +30,9 @@ use crate::{
     provision::Provisioner,
     settings,
 };
+use bulkhead_api::Target;
 use bulkhead_model::{
     CellId, Epoch, FleetId,
-    api::control_plane::Target,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
 use bulkhead_moves::{Order, call::Terms};

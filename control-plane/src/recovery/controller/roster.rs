@@ -15,10 +15,8 @@ use crate::{
         plan::found::{self, FoundCell},
     },
 };
-use bulkhead_model::{
-    CellId, FleetId, NodeId,
-    api::control_plane::{CellNode, Figures},
-};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, FleetId, NodeId, api::control_plane::Figures};
 use std::collections::BTreeMap;
 
 /// The result of one search for cells.

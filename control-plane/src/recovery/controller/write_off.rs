@@ -11,7 +11,8 @@ use crate::{
     },
     limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
 };
-use bulkhead_model::{CellId, api::control_plane::CellState};
+use bulkhead_api::CellState;
+use bulkhead_model::CellId;
 use bulkhead_service::{fail_point::FailPoint, jobs::Job};
 use std::{collections::BTreeSet, time::Duration};
 

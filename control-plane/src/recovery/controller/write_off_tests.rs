@@ -11,12 +11,10 @@ use crate::{
     recovery::rules::compare::Held,
     testing::World,
 };
+use bulkhead_api::{CellState, OperationState};
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, Epoch,
-    api::{
-        cell::HeldAccount,
-        control_plane::{CellState, OperationState, Quota},
-    },
+    api::{cell::HeldAccount, control_plane::Quota},
 };
 use bulkhead_replica::Reader as _;
 use futures::{StreamExt as _, stream};

@@ -8,10 +8,8 @@ use crate::{
     limits::{NODE_IDS_SKIPPED, NODES_FOUND_AT_ONCE, TOKENS_AT_ONCE},
     provision::Provisioner,
 };
-use bulkhead_model::{
-    CellId, NodeId, Timestamp,
-    api::{cell::NodeStatus, control_plane::CellNode},
-};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, NodeId, Timestamp, api::cell::NodeStatus};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::Semaphore;

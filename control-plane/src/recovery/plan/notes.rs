@@ -14,9 +14,9 @@ use crate::{
     settings::{self, record::SettingRecord},
     transfers::backups::{self, command::BackupCommand},
 };
+use bulkhead_api::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::control_plane::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target},
     settings::{SettingValue, UNDO_DAYS, Value},
 };
 use bulkhead_replica::{Reader, StoreError};

@@ -16,10 +16,8 @@ use crate::{
     },
     limits::rollouts::PROOFS_KEPT,
 };
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{OperationKind, OperationState},
-};
+use bulkhead_api::{OperationKind, OperationState};
+use bulkhead_model::CellId;
 use bulkhead_replica::StoreError;
 
 pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {

@@ -14,10 +14,8 @@ use crate::{
     machine::tests::Fleet,
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
-use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{CellState, Figures},
-};
+use bulkhead_api::CellState;
+use bulkhead_model::{CellId, Timestamp, api::control_plane::Figures};
 
 impl Fleet {
     fn roll(&mut self, command: RolloutCommand) -> Result<(), String> {

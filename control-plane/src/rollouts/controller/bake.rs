@@ -13,12 +13,8 @@ use crate::{
         rules::comparison::{Comparison, Verdict},
     },
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::{cell::DiskCondition, control_plane::CellNode},
-    comparison::Tally,
-    text::duration,
-};
+use bulkhead_api::CellNode;
+use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::Tally, text::duration};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::Method;

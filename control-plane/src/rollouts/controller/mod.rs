@@ -31,9 +31,9 @@ use crate::{
     settings::{self, plan::look, rules::of_cell},
 };
 use bake::Bake;
+use bulkhead_api::Target;
 use bulkhead_model::{
     CellId, Timestamp,
-    api::control_plane::Target,
     settings::{COMPARE_NODES, SettingValue, Value},
 };
 use bulkhead_service::jobs::Job;

@@ -23,9 +23,9 @@ use crate::{
     },
     settings::rules::waves,
 };
+use bulkhead_api::CellState;
 use bulkhead_model::{
     CellId, Timestamp,
-    api::control_plane::CellState,
     text::{bytes, duration},
 };
 use std::{

@@ -10,7 +10,8 @@ use crate::{
     routing::read,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::api::control_plane::{DnsName, DnsPage, DnsZone};
+use bulkhead_api::{DnsName, DnsPage};
+use bulkhead_model::api::control_plane::DnsZone;
 
 pub async fn zone(State(cx): State<Context>) -> Reply<DnsZone> {
     let Some(dns) = cx.dns.as_ref().filter(|dns| dns.is_served()) else {

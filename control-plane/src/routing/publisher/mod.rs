@@ -13,9 +13,9 @@ use crate::{
     },
     limits::{CHANGES_KEPT, CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
 };
+use bulkhead_api::CellNode;
 use bulkhead_model::{
     RoutingTable,
-    api::control_plane::CellNode,
     api::control_plane::{Changes, FEED_WAIT_SECONDS},
     routing::{NodeRoute, TableDigest},
 };

@@ -15,12 +15,8 @@ use crate::{
     },
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
 };
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{PastValues, Rollout, Target, UpdatedCell},
-    settings::SettingValue,
-    text,
-};
+use bulkhead_api::{PastValues, Rollout, Target, UpdatedCell};
+use bulkhead_model::{CellId, settings::SettingValue, text};
 use bulkhead_replica::StoreError;
 
 /// Starts a rollout, or applies the change at once if the bake time is 0.

@@ -7,9 +7,9 @@ use crate::{
     machine::tests::{Fleet, cell},
     settings::{read, record::SettingRecord},
 };
+use bulkhead_api::Target;
 use bulkhead_model::{
     CellId,
-    api::control_plane::Target,
     settings::{SettingValue, Value},
 };
 

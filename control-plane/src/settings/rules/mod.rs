@@ -9,9 +9,9 @@
 pub mod waves;
 
 use crate::context::observation::CellHealth;
+use bulkhead_api::{ConfiguredValues, Rollout, Target};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::control_plane::{ConfiguredValues, Rollout, Target},
     settings::{Rule, SettingValue},
 };
 use std::time::Duration;
@@ -119,7 +119,8 @@ pub fn of_fleet(said: &ConfiguredValues, rollout: Option<&Rollout>) -> Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::{api::control_plane::UpdatedCell, settings::Value};
+    use bulkhead_api::UpdatedCell;
+    use bulkhead_model::settings::Value;
 
     const BEGAN: Timestamp = Timestamp(1_000_000);
 

@@ -10,10 +10,8 @@ use crate::{
     },
     limits::backups::RESTORES_MAX,
 };
-use bulkhead_model::{
-    AccountId, CellId, Timestamp,
-    api::control_plane::{AccountBackup, BackupPoint, RestoreOutcome, Restored},
-};
+use bulkhead_api::{AccountBackup, BackupPoint, RestoreOutcome, Restored};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_replica::StoreError;
 
 pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {

@@ -5,10 +5,8 @@ use crate::directory::{
     format::{V11, V12},
     record::backups::RestoreRecord,
 };
-use bulkhead_model::{
-    AccountId, Timestamp,
-    api::control_plane::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome},
-};
+use bulkhead_api::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome};
+use bulkhead_model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

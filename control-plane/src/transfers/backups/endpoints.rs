@@ -1,9 +1,8 @@
 //! API endpoints for backups and restores, shared by the server and the CLI.
 
 use crate::{context::progress::BackupProgress, http::endpoint::Endpoint};
-use bulkhead_model::api::control_plane::{
-    BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, DamagedObject, StoredBackups,
-};
+use bulkhead_api::{BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, StoredBackups};
+use bulkhead_model::api::control_plane::DamagedObject;
 
 pub const LIST: Endpoint<(), Backups> =
     Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");

@@ -6,7 +6,8 @@ use crate::directory::{
     read::{get, text_id, within},
     record::backups::RestoreRecord,
 };
-use bulkhead_model::{AccountId, api::control_plane::Restored};
+use bulkhead_api::Restored;
+use bulkhead_model::AccountId;
 use bulkhead_replica::{Reader, StoreError};
 
 pub fn backup(view: &dyn Reader, account: AccountId) -> Result<Option<BackupRecord>, StoreError> {

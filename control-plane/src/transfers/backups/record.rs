@@ -1,7 +1,7 @@
 //! The state of an account's backups.
 
 use crate::directory::format::{Record, V11, V12};
-use bulkhead_model::api::control_plane::AccountBackup;
+use bulkhead_api::AccountBackup;
 use bulkhead_replica::later_fields;
 use serde::{Deserialize, Serialize};
 

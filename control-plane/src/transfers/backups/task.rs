@@ -12,10 +12,8 @@ use crate::{
     dispatch::task::{Run, Task, TaskError},
     limits::backups::{BACKUP_RETRY_PAUSE, BYTES_REPORTED_EVERY, WRITE_RETRY_PAUSE_FIRST},
 };
-use bulkhead_model::{
-    Epoch,
-    api::control_plane::{BackupPoint, RestoreOutcome},
-};
+use bulkhead_api::{BackupPoint, RestoreOutcome};
+use bulkhead_model::Epoch;
 use bulkhead_moves::damage::LostChunk;
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};

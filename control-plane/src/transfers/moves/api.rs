@@ -22,12 +22,8 @@ use crate::{
     limits::MOVES_SHOWN,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{
-        AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove,
-    },
-};
+use bulkhead_api::{AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{Event, Presence, Step, call::Status};
 use futures::future::{join, join_all};
 use serde::Deserialize;

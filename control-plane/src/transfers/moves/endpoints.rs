@@ -1,7 +1,7 @@
 //! API endpoints for moves and drains, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::control_plane::{AccountMove, BeginMove, Cell, KeptCopy, Moves, ProposedMove};
+use bulkhead_api::{AccountMove, BeginMove, Cell, KeptCopy, Moves, ProposedMove};
 
 pub const DRAIN: Endpoint<(), Cell, 1> =
     Endpoint::post("/v1/cells/{cell}/drain", "Move all accounts out of the cell, then close it permanently.");

@@ -4,9 +4,10 @@ use crate::directory::{
     record::{Account, Cell},
     rules::{cell, load::Load},
 };
+use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::control_plane::{AccountState, CellState, ClosedBy, Dimension, Figures},
+    api::control_plane::{AccountState, Dimension, Figures},
     text,
 };
 use bulkhead_moves::Move;

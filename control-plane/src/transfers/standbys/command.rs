@@ -5,9 +5,10 @@ use crate::directory::{
     format::{V11, V12},
     record::moves::Phase,
 };
+use bulkhead_api::InSync;
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::control_plane::{Figures, InSync, UnsentChange},
+    api::control_plane::{Figures, UnsentChange},
 };
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! API endpoints for standbys and failovers, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::control_plane::{
+use bulkhead_api::{
     Abandoned, AccountMove, AddStandby, BeginFailover, Failover, KeptBytes, KeptMerged, KeptVersions, ListKept,
     MergeKept, ReadKept, SetRegions, Standby,
 };

@@ -6,6 +6,4 @@ pub mod control_plane;
 pub mod endpoint;
 pub mod error;
 pub mod faults;
-pub mod health;
-pub mod slo;
 pub mod usage;

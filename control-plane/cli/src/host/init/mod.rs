@@ -19,6 +19,7 @@ use crate::{
     question::Yes,
 };
 use answers::{Answers, Plan};
+use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
     agent::check::Place,
     authority,
@@ -36,11 +37,7 @@ use bulkhead_control_plane::{
     },
     secrets,
 };
-use bulkhead_model::{
-    CellId, NodeId,
-    api::control_plane::{CellState, StampCell},
-    text::count,
-};
+use bulkhead_model::{CellId, NodeId, text::count};
 use bulkhead_service::{
     build,
     env::{Clock, Rng},

@@ -18,12 +18,10 @@ use crate::{
     limits::PURGE_LOCKED_PAUSE,
     s3::Signer,
 };
+use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccountId,
-    api::{
-        cell::AccountPurge,
-        control_plane::{AccountState, OperationState},
-    },
+    api::{cell::AccountPurge, control_plane::AccountState},
     text,
 };
 use bulkhead_service::{Env, client::Client};

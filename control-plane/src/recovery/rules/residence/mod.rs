@@ -18,11 +18,12 @@ use crate::{
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, backups::EPOCHS_SKIPPED},
     transfers::moves::command::MoveCommand,
 };
+use bulkhead_api::{CellState, OperationState};
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::{
         cell::{CopyKind, HeldConfiguration, HeldCopy},
-        control_plane::{AccountState, CellState, OperationState},
+        control_plane::AccountState,
     },
 };
 use bulkhead_moves::{Move, Step};

@@ -21,12 +21,10 @@ use crate::{
     transfers::moves::rules::cannot_move,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{
-        BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome, StoredBackups,
-    },
+use bulkhead_api::{
+    BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome, StoredBackups,
 };
+use bulkhead_model::AccountId;
 use futures::future::try_join_all;
 use http::StatusCode;
 

@@ -2,7 +2,8 @@
 
 use super::{Archive, BackupError, Chain, ChainHandle, Event, days};
 use crate::{context::progress::BackupProgress, limits::workers::CLOCK_AHEAD_MAX};
-use bulkhead_model::{Timestamp, api::control_plane::BackupPoint};
+use bulkhead_api::BackupPoint;
+use bulkhead_model::Timestamp;
 use bulkhead_moves::{Link, backup, call::Call};
 use bulkhead_service::fail_point::FailPoint;
 use futures::future::BoxFuture;

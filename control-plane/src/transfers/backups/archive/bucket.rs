@@ -16,7 +16,8 @@ use crate::{
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_model::{Timestamp, api::control_plane::BackupTarget};
+use bulkhead_api::BackupTarget;
+use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, client::OutsideClient, tls};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};

@@ -5,7 +5,8 @@ use super::{
     cipher::{Cipher, OVERHEAD},
 };
 use crate::limits::backups::{GAPS_MAX, READ_BYTES_MAX, SUMMARIES_AT_ONCE};
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::BackupPoint};
+use bulkhead_api::BackupPoint;
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_moves::{
     backup::Catalogue,
     call::{Blob, Proof},

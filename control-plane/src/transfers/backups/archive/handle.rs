@@ -1,7 +1,8 @@
 //! Gives a transfer worker access to one chain, and checks that the worker sees the same files as the control plane.
 
 use super::{Archive, BackupError, Chain, cipher::Keys, store::Store};
-use bulkhead_model::{AccountId, FleetId, api::control_plane::BackupTarget};
+use bulkhead_api::BackupTarget;
+use bulkhead_model::{AccountId, FleetId};
 use bulkhead_moves::{backup::BackupKey, ticket::SealedKey};
 use bulkhead_service::Env;
 use parking_lot::Mutex;

@@ -34,10 +34,8 @@ pub use history::Event;
 pub use survey::Survey;
 
 use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
-use bulkhead_model::{
-    AccountId, FleetId, Timestamp,
-    api::control_plane::{BackupPoint, BackupTarget},
-};
+use bulkhead_api::{BackupPoint, BackupTarget};
+use bulkhead_model::{AccountId, FleetId, Timestamp};
 use bulkhead_moves::call::Failure;
 use bulkhead_service::Env;
 use cipher::{Keys, MasterKey};

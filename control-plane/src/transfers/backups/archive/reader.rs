@@ -5,7 +5,8 @@ use super::{
     chain::{Pack, Page},
 };
 use crate::limits::backups::{KEYS_MAX, NAMED_MAX, OBJECTS_AT_ONCE};
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::RestoreOutcome};
+use bulkhead_api::RestoreOutcome;
+use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::{
     Link, Pace,
     backup::{Described, ObjectRestore, RestoreObject, parse_id},

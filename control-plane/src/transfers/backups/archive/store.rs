@@ -2,7 +2,8 @@
 
 use super::{BackupError, bucket::Bucket};
 use crate::limits::backups::{NAMES_MAX, READ_BYTES_MAX};
-use bulkhead_model::{Timestamp, api::control_plane::BackupTarget};
+use bulkhead_api::BackupTarget;
+use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, directory, durable};
 use bytes::Bytes;
 use std::{

@@ -1,7 +1,8 @@
 //! Lists the backups of an account, and applies its [history](super::history) to them.
 
 use super::{Archive, BackupError, Chain, Event};
-use bulkhead_model::{AccountId, api::control_plane::StoredBackups};
+use bulkhead_api::StoredBackups;
+use bulkhead_model::AccountId;
 
 pub struct Survey {
     pub stored: StoredBackups,

@@ -8,7 +8,8 @@ use super::{
     chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
 };
 use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::BackupPoint};
+use bulkhead_api::BackupPoint;
+use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::{
     Link, Pace,
     backup::{self, BackupPage},

@@ -16,7 +16,8 @@ use crate::{
         task::RepairChunks,
     },
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::BackupTarget};
+use bulkhead_api::BackupTarget;
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link,
     call::Call,

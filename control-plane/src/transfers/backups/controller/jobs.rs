@@ -9,7 +9,7 @@ use crate::{
         task::{BackUp, VerifyChain},
     },
 };
-use bulkhead_model::api::control_plane::BackupPoint;
+use bulkhead_api::BackupPoint;
 use bulkhead_moves::{Link, backup, call::Failure, ticket::Grant};
 
 /// The failure of a job is never evidence against a backup.

@@ -17,10 +17,8 @@ use crate::{
     directory::{DirectoryError, read},
     limits::backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DUE_LOOK, RESTORES_AT_ONCE},
 };
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{BackupPoint, BackupTarget, RestoreOutcome},
-};
+use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{backup, call::Call};
 use futures::{FutureExt as _, future::BoxFuture};
 use schedule::{DueBackups, Upkeep, due_at};

@@ -35,10 +35,8 @@ use crate::{
         standbys::{self, command::StandbyCommand},
     },
 };
-use bulkhead_model::{
-    AccountId, Epoch,
-    api::control_plane::{BackupRestore, RestoreOutcome, Restored},
-};
+use bulkhead_api::{BackupRestore, RestoreOutcome, Restored};
+use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Holdings, Proof, Status, Terms},

@@ -20,10 +20,8 @@ use crate::{
         moves::rules::cannot_move,
     },
 };
-use bulkhead_model::{
-    AccountId, Timestamp,
-    api::control_plane::{BackupScope, BeginBackupRestore, Restored},
-};
+use bulkhead_api::{BackupScope, BeginBackupRestore, Restored};
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 

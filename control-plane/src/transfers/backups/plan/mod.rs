@@ -18,12 +18,8 @@ use crate::{
     placement::{plan::cells, rules::headroom},
     transfers::moves,
 };
-use bulkhead_model::{
-    AccountId, CellId, Epoch, Timestamp,
-    api::control_plane::{
-        BackupPoint, BackupRestore, BeginBackupRestore, CellState, Figures, RestoreOutcome, Restored,
-    },
-};
+use bulkhead_api::{BackupPoint, BackupRestore, BeginBackupRestore, CellState, RestoreOutcome, Restored};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::Presence;
 
 /// # Errors

@@ -21,9 +21,10 @@ use crate::{
     },
     limits::MOVES_MAX,
 };
+use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::control_plane::{CellState, ClosedBy, Figures},
+    api::control_plane::Figures,
     routing::{Change, Home},
 };
 use bulkhead_moves::{Event, Move, Step};

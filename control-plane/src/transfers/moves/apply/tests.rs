@@ -9,10 +9,8 @@ use crate::{
     machine::tests::{Fleet, account, cell},
     transfers::{backups::command::BackupCommand, moves::command::MoveCommand},
 };
-use bulkhead_model::{
-    Epoch, Timestamp,
-    api::control_plane::{BackupPoint, BackupRestore, CellState, Figures, RestoreOutcome, Restored},
-};
+use bulkhead_api::{BackupPoint, BackupRestore, CellState, RestoreOutcome, Restored};
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::{Event, Move, Step};
 
 pub const FINISH: Event = Event::Finish { pause_ms: None };

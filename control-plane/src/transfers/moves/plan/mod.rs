@@ -22,10 +22,8 @@ use crate::{
     limits::LEFT_OUT_MAX,
     placement::{self, plan::cells, rules::headroom},
 };
-use bulkhead_model::{
-    AccountId, CellId, Epoch,
-    api::control_plane::{Figures, ProposedMove},
-};
+use bulkhead_api::ProposedMove;
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{
     Event, Move, Pace, Step,
     call::{Call, Status},

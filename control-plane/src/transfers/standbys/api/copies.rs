@@ -9,10 +9,8 @@ use crate::{
         standbys::command::StandbyCommand,
     },
 };
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{BeginFailover, CopyAtStake},
-};
+use bulkhead_api::{BeginFailover, CopyAtStake};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link, Presence,
     call::{self, Call},

@@ -31,10 +31,8 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{AccountMove, AddStandby, BeginFailover, Failover, SetRegions, Standby, StandbyState},
-};
+use bulkhead_api::{AccountMove, AddStandby, BeginFailover, Failover, SetRegions, Standby, StandbyState};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::call::{self, Lag};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;

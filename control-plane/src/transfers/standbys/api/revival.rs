@@ -13,10 +13,8 @@ use crate::{
         standbys::plan::names,
     },
 };
-use bulkhead_model::{
-    AccountId, CellId, Epoch,
-    api::control_plane::{AccountMove, BeginFailover, CellState, MoveState},
-};
+use bulkhead_api::{AccountMove, BeginFailover, CellState, MoveState};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{self, Call, Holdings, Status, Terms},

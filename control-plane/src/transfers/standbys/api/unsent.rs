@@ -13,10 +13,8 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_model::{
-    AccountId,
-    api::control_plane::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept},
-};
+use bulkhead_api::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
+use bulkhead_model::AccountId;
 use bulkhead_moves::{
     Order, Presence,
     call::{self, Chunk, Terms},

@@ -13,10 +13,8 @@ use crate::{
         standbys::command::StandbyCommand,
     },
 };
-use bulkhead_model::{
-    Epoch, Timestamp,
-    api::control_plane::{Figures, InSync},
-};
+use bulkhead_api::InSync;
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::Event;
 use bulkhead_replica::Mutation;
 

@@ -9,7 +9,8 @@ use crate::{
         standbys::task::{StandbyReport, UpdateStandby},
     },
 };
-use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::InSync};
+use bulkhead_api::InSync;
+use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_moves::{Link, call::Failure, series::Series};
 use bulkhead_service::env::Clock;
 use tokio::time::Instant;

@@ -24,7 +24,8 @@ use crate::{
         controller::discards::{self, Prover},
     },
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
+use bulkhead_api::InSync;
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link,
     call::{self, Call, Failure},

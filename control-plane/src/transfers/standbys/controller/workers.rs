@@ -15,7 +15,8 @@ use crate::{
         standbys::command::StandbyCommand,
     },
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
+use bulkhead_api::InSync;
+use bulkhead_model::{AccountId, CellId, Epoch};
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{

@@ -5,10 +5,8 @@ use crate::transfers::backups::archive::{
     Archive, BackupError, Note, Summary, Survey, chain::Point, days, reader::Selection,
 };
 use crate::transfers::backups::task::RestoreObjects;
-use bulkhead_model::{
-    Timestamp,
-    api::control_plane::{BackupPoint, RestoreOutcome},
-};
+use bulkhead_api::{BackupPoint, RestoreOutcome};
+use bulkhead_model::Timestamp;
 use std::{
     fs,
     path::{Path, PathBuf},

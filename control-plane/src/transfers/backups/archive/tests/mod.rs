@@ -18,10 +18,8 @@ use crate::{
     dispatch::task::{Run, Task, TaskError},
     transfers::backups::task::{BackUp, VerifyChain},
 };
-use bulkhead_model::{
-    AccountId, Epoch, FleetId, Timestamp,
-    api::control_plane::{BackupPoint, BackupTarget, StoredBackups},
-};
+use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
+use bulkhead_model::{AccountId, Epoch, FleetId, Timestamp};
 use bulkhead_moves::{Link, Pace, Window};
 use bulkhead_service::{
     Env,

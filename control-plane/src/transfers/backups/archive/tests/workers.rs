@@ -8,10 +8,8 @@ use crate::{
         task::{RestoreAccount, VerifyChain},
     },
 };
-use bulkhead_model::{
-    Epoch,
-    api::control_plane::{BackupPoint, RestoreOutcome},
-};
+use bulkhead_api::{BackupPoint, RestoreOutcome};
+use bulkhead_model::Epoch;
 use bulkhead_moves::call::Failure;
 use futures::{FutureExt as _, future::ready};
 use std::fs;

@@ -3,7 +3,7 @@
 //! All figures are whole numbers with the unit in their name, so that every machine signs the same bytes. [`verify`] does not trust the
 //! recorded verdicts: it compares each figure with its threshold again. Pure: the caller supplies the key and the time.
 
-use crate::{
+use bulkhead_model::{
     CellId, Timestamp,
     certification::{Phase, Profile},
 };
@@ -163,9 +163,9 @@ pub enum Refusal {
     OtherKey { found: VerifyingKey, expected: VerifyingKey },
     #[error("it was tampered with: the signature does not match the contents")]
     Tampered,
-    #[error("its issue time is {} in the future; check the clocks", crate::text::duration(Duration::from_millis(*ahead_ms)))]
+    #[error("its issue time is {} in the future; check the clocks", bulkhead_model::text::duration(Duration::from_millis(*ahead_ms)))]
     NotYetIssued { ahead_ms: u64 },
-    #[error("it expired {} ago", crate::text::duration(Duration::from_millis(*ago_ms)))]
+    #[error("it expired {} ago", bulkhead_model::text::duration(Duration::from_millis(*ago_ms)))]
     Expired { ago_ms: u64 },
     #[error("it was issued for another blueprint, {found_name} ({found}); expected {expected}")]
     OtherBlueprint { found_name: String, found: String, expected: String },

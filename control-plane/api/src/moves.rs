@@ -1,6 +1,6 @@
 //! Moves of accounts from one cell to another.
 
-use crate::{AccountId, CellId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

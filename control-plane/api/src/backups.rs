@@ -2,7 +2,7 @@
 //!
 //! The directory stores these types, and backups some of them: their formats are frozen.
 
-use crate::{AccountId, CellId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

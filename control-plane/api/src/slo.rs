@@ -1,8 +1,6 @@
 //! Service level objectives: how much of its error budgets a cell or an account has left, and what used them.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
-use crate::{AccountId, CellId, Timestamp};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

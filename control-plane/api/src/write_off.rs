@@ -1,8 +1,6 @@
 //! Writing off a cell whose data is lost.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
-use crate::{AccountId, CellId, Timestamp, api::cell::StorageAmount};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::StorageAmount};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,6 @@
 //! Long-running operations, tokens and their roles, and the audit log.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
-use crate::{CellId, FleetId, Timestamp};
+use bulkhead_model::{CellId, FleetId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

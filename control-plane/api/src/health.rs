@@ -1,8 +1,6 @@
 //! What is wrong with the fleet, for operators.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
-use crate::Timestamp;
+use bulkhead_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,0 +1,26 @@
+//! The DNS names of accounts, which resolve to their cells or to their routers.
+
+use bulkhead_model::AccountId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// A page of names, ordered by account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DnsPage {
+    pub zone: String,
+    /// For how long a resolver may keep an answer.
+    pub ttl_seconds: u32,
+    pub names: Vec<DnsName>,
+    /// Pass this as `after` for the next page. `None` on the last page.
+    pub next: Option<AccountId>,
+}
+
+/// An account's name, and the routers that serve it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DnsName {
+    pub account: AccountId,
+    pub name: String,
+    /// The preferred one first.
+    pub addresses: Vec<IpAddr>,
+}

@@ -1,0 +1,51 @@
+//! The types of the control plane's API (`/v1/...`, JSON, bearer token) that only operators and their tools use.
+//!
+//! Routers and cells must not depend on this crate. Their part of the API is in [`bulkhead_model::api::control_plane`].
+//!
+//! `GET /v1/openapi.json` describes every call; it is generated from the table of routes and these types. A write may
+//! carry an [idempotency key](bulkhead_model::api::control_plane::IDEMPOTENCY_KEY): retried with the same key, it is
+//! executed once. Long work is answered with `202` and an [`Operation`] to poll at `GET /v1/operations/{operation}`.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+mod accounts;
+mod backups;
+mod cells;
+pub mod certificate;
+mod dns;
+mod fleet;
+pub mod health;
+mod moves;
+mod operations;
+mod settings;
+pub mod slo;
+mod standbys;
+mod status;
+mod tls;
+mod unsent;
+mod write_off;
+
+pub use accounts::{
+    Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner,
+};
+pub use backups::{
+    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
+    Restored, StoredBackups,
+};
+pub use cells::{
+    Cell, CellLoad, CellNode, CellNodeJobs, CellNodeLoad, CellNodeStorage, CellState, CellStorage, ClosedBy,
+    NodeQuarantine, ReplaceStep, Replacement, StampCell,
+};
+pub use dns::{DnsName, DnsPage};
+pub use fleet::{BlueprintHeadroom, CellCertificate, Considered, Explained, Fleet, FleetCell, FleetDimension, Placed};
+pub use moves::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove};
+pub use operations::{
+    AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Operation, OperationKind, OperationState,
+    OperationStep, Recovery, Role, Token,
+};
+pub use settings::{ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, Target, UpdatedCell};
+pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState};
+pub use status::{MetricsTarget, Status};
+pub use tls::{ExpiringTlsCertificate, TlsStatus};
+pub use unsent::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
+pub use write_off::{AccountAtStake, AtStake, CopyAtStake, WrittenOffAccount};
