@@ -189,6 +189,10 @@ impl DiskFile for CountingFile {
         self.file.forget_cached(range)
     }
 
+    fn allocate(&self, range: std::ops::Range<u64>) -> io::Result<()> {
+        self.file.allocate(range)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }

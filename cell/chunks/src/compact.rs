@@ -19,7 +19,7 @@ use crate::{
 };
 use bulkhead_cell_limits::{
     COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT, COPY_TIMEOUT_MAX,
-    OPEN_EXTENT_DEAD_FRACTION, TRASH_EXTENTS_MAX,
+    OPEN_EXTENT_DEAD_BYTES_MIN, OPEN_EXTENT_DEAD_FRACTION, TRASH_EXTENTS_MAX,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -91,6 +91,9 @@ fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> 
         |usage: &Usage| usage.corrupt == 0 && u128::from(usage.live) * 100 < u128::from(usage.used) * live_percent;
     // Only a disk with shards has two. Its last copies are all freed, and no more may follow to reach the fraction.
     let has_two_open = usages.iter().filter(|(_, usage)| usage.state == ExtentState::Open).count() > 1;
+    let disk_live: u64 = usages.iter().map(|(_, usage)| usage.live).sum();
+    let open_dead_max = disk_live.max(OPEN_EXTENT_DEAD_BYTES_MIN).min(extent_bytes / OPEN_EXTENT_DEAD_FRACTION);
+
     let mut worth: Option<(u128, ExtentId)> = None;
     let mut open = None;
     for (id, usage) in usages.iter().filter(|(_, usage)| mostly_dead(usage)) {
@@ -99,7 +102,7 @@ fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> 
                 let live = u128::from(usage.live) * 1_000_000 / u128::from(usage.used.max(1));
                 worth = Some(worth.map_or((live, *id), |best| best.min((live, *id))));
             }
-            ExtentState::Open if usage.dead() >= extent_bytes / OPEN_EXTENT_DEAD_FRACTION => open = Some(*id),
+            ExtentState::Open if usage.dead() >= open_dead_max => open = Some(*id),
             ExtentState::Open if has_two_open && usage.live == 0 => open = Some(*id),
             ExtentState::Open | ExtentState::Kept => {}
         }

@@ -5,7 +5,9 @@
 //!   for [`BACKGROUND_WRITE_AGE_MAX`], so that space comes back whatever tenants do.
 //! - A chunk is acknowledged, and enters the chunk index, only after the sync that covers it has succeeded.
 //! - An error of a write or a sync fails the batch and ends the extent: the next batch goes to another. A sync is never repeated.
-//! - No extent is created that would use the disk's reserve. Extents are preallocated, so an open one does not run out of space.
+//! - Space for records and their footer is allocated before they are written, so neither a write nor sealing runs out
+//!   of space. A disk with little data allocates an extent in steps.
+//! - Ordinary writes allocate nothing in the disk's reserve. An extent that cannot grow is sealed early.
 //! - Only compaction may use a part of the reserve. An extent created there accepts no other chunks until the disk has room again.
 //! - Shards and whole copies have an open extent each, because the copies of coded chunks are freed much sooner. They
 //!   share one while the disk has no room for another, so the reserve needs only one extent.
@@ -22,7 +24,8 @@ use crate::{
     spares::Spares,
 };
 use bulkhead_cell_limits::{
-    BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, PREFILL_AFTER_BURST_MAX,
+    BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, EXTENT_GROWTH_BYTES_MIN,
+    EXTENT_GROWTH_FRACTION, PREFILL_AFTER_BURST_MAX,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
@@ -102,7 +105,7 @@ pub struct Writer {
 /// An extent that is written to.
 pub struct OpenExtent {
     extent: Arc<Extent>,
-    /// Size of the file.
+    /// Size of the file, all of which is allocated.
     len: u64,
     /// Offset of the next record.
     tail: u64,
@@ -114,7 +117,12 @@ pub struct OpenExtent {
 
 impl OpenExtent {
     fn has_room(&self, records: usize, bytes: u64) -> bool {
-        self.tail + bytes + footer_bytes(self.entries.len() + records) <= self.len
+        self.len_with(records, bytes) <= self.len
+    }
+
+    /// The size that the file needs for further records with a total of `bytes`.
+    fn len_with(&self, records: usize, bytes: u64) -> u64 {
+        self.tail + bytes + footer_bytes(self.entries.len() + records)
     }
 }
 
@@ -264,11 +272,11 @@ impl Writer {
         if self.writes_shards != record.is_shard() {
             self.switch_kind();
         }
-        self.seal_if_full(record);
+        self.grow_or_seal(record);
         let may_share = self.open.is_none() && self.parked.is_some();
         if may_share && self.disk.free_bytes().is_ok_and(|free| self.needs_reserve(free)) {
             self.open = self.parked.take();
-            self.seal_if_full(record);
+            self.grow_or_seal(record);
         }
         if self.open.is_none() {
             self.open = Some(self.begin(record)?);
@@ -291,12 +299,49 @@ impl Writer {
         self.writes_shards = !self.writes_shards;
     }
 
-    fn seal_if_full(&mut self, record: &Record) {
+    /// Grows the open extent if the record does not fit, and seals it if that does not help.
+    fn grow_or_seal(&mut self, record: &Record) {
+        self.grow(record);
         if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, record_bytes(record.head.len))) {
             let is_from_tenant = !record.is_moved() && !record.is_shard();
-            self.had_burst |= is_from_tenant && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
+            let has_full_size = full.len == self.extent_bytes;
+            self.had_burst |=
+                is_from_tenant && has_full_size && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
             self.seal();
         }
+    }
+
+    fn grow(&mut self, record: &Record) {
+        let Some(open) = &self.open else { return };
+        let needed = open.len_with(1, record_bytes(record.head.len));
+        if needed <= open.len || needed > self.extent_bytes {
+            return;
+        }
+
+        let len = self.with_preallocation(needed);
+        if !self.disk.free_bytes().is_ok_and(|free| free >= self.reserve_bytes + (len - open.len)) {
+            return;
+        }
+        if let Err(error) = open.extent.file.allocate(open.len..len) {
+            return self.report("growing an extent", &error);
+        }
+
+        // After a crash, the file must not end inside a record: recovery looks for a footer in the last page.
+        let Some(mut open) = self.open.take() else { return };
+        open.len = len;
+        match open.extent.file.sync() {
+            Ok(()) => self.open = Some(open),
+            Err(error) => {
+                self.report("growing an extent", &error);
+                self.fails(&open);
+            }
+        }
+    }
+
+    /// The size to allocate for an extent that needs `needed` bytes now.
+    fn with_preallocation(&self, needed: u64) -> u64 {
+        let ahead = (self.index.live_bytes() / EXTENT_GROWTH_FRACTION).max(EXTENT_GROWTH_BYTES_MIN);
+        (needed + ahead).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
     }
 
     /// Whether a new extent would use the reserve of a disk with `free` bytes.
@@ -322,12 +367,15 @@ impl Writer {
             (true, true) => self.bytes_for_compaction(free),
             (true, false) => 0,
         };
-        if len < PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1) {
+        let needed = PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1);
+        if len < needed {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let id = self.numbers.next();
         // Spares make syncs faster, so they are left to the writes that tenants wait for.
         let spare = if first.is_shard() { None } else { self.spares.take() };
+        // An extent in the reserve cannot grow, and a shortened spare would lose its written blocks.
+        let len = if reserved || spare.is_some() { len } else { self.with_preallocation(needed) };
         let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));

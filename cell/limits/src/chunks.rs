@@ -35,6 +35,11 @@ pub const LATENCY_WINDOW: Duration = Duration::from_secs(60);
 pub const COMPACTION_LIVE_PERCENT: u128 = 70;
 /// The open extent is compacted too when its dead records fill this fraction of an extent: one in this many.
 pub const OPEN_EXTENT_DEAD_FRACTION: u64 = 8;
+/// It is also compacted when its dead records exceed both this size and all live data of the disk.
+pub const OPEN_EXTENT_DEAD_BYTES_MIN: u64 = 2 << 20;
+/// An open extent preallocates the live bytes of its disk divided by this number, but at least the minimum.
+pub const EXTENT_GROWTH_FRACTION: u64 = 4;
+pub const EXTENT_GROWTH_BYTES_MIN: u64 = 1 << 20;
 /// Payload that compaction copies under one sync, which an ordinary write may have to wait for.
 pub const COMPACTION_BATCH_BYTES: u64 = 4 << 20;
 /// The highest rate of compaction, whatever is asked for.

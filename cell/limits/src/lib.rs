@@ -59,6 +59,16 @@ pub const ROUTER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 pub const START_ROOM_BYTES: u64 = 256 << 20;
 /// Interval between checks whether there is space to create that file again.
 pub const START_ROOM_LOOK: Duration = Duration::from_secs(60);
+/// A development node scales that file with its write-ahead log while this much is free beyond the disk's reserve.
+pub const START_ROOM_AMPLE_BYTES: u64 = 2 << 30;
+/// The size of a scaled file while the write-ahead log is shorter than one step.
+pub const START_ROOM_BYTES_MIN: u64 = 4 << 20;
+pub const START_ROOM_STEP_BYTES: u64 = 1 << 20;
+/// Interval between adjustments of a scaled file.
+pub const START_ROOM_SCALED_LOOK: Duration = Duration::from_secs(2);
+/// A write-ahead log is idle if it grows by at most this many bytes during this many adjustments.
+pub const IDLE_WAL_GROWTH_BYTES: u64 = 256 << 10;
+pub const IDLE_WAL_LOOKS: u32 = 10;
 /// Size of a request body of the admin API.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
 /// The same for the control plane's recovery notes, which list the cells of the fleet.

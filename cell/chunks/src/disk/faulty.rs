@@ -216,6 +216,15 @@ impl FaultyDisk {
         })
     }
 
+    /// Begins a write or an allocation.
+    fn enter_write(&self) -> io::Result<()> {
+        self.enter(|fault| match fault {
+            Fault::Write(left) => Some((left, io::ErrorKind::Other)),
+            Fault::WriteNoSpace(left) => Some((left, io::ErrorKind::StorageFull)),
+            Fault::Sync(_) | Fault::Directory(_) | Fault::Read(_) | Fault::Lie(_) | Fault::Power(_) => None,
+        })
+    }
+
     fn enter_directory(&self) -> io::Result<()> {
         self.check()?;
         self.enter(|fault| if let Fault::Directory(left) = fault { Some((left, io::ErrorKind::Other)) } else { None })
@@ -413,11 +422,7 @@ impl DiskFile for FaultyFile {
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let lies = self.disk.lies();
-        let outcome = self.disk.enter(|fault| match fault {
-            Fault::Write(left) => Some((left, io::ErrorKind::Other)),
-            Fault::WriteNoSpace(left) => Some((left, io::ErrorKind::StorageFull)),
-            Fault::Sync(_) | Fault::Directory(_) | Fault::Read(_) | Fault::Lie(_) | Fault::Power(_) => None,
-        });
+        let outcome = self.disk.enter_write();
         let state = self.disk.state.lock();
         if state.generation != self.disk.generation {
             return outcome;
@@ -482,6 +487,18 @@ impl DiskFile for FaultyFile {
             memory[from..durable].copy_from_slice(&medium[from..durable]);
         }
         Ok(())
+    }
+
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        let outcome = self.disk.enter_write();
+        let len = self.len()?;
+        let missing = range.end.saturating_sub(len);
+
+        // As on ext4, an allocation that fails keeps the space that it has found.
+        let found = self.disk.free_bytes()?.min(if outcome.is_ok() { missing } else { missing / 2 });
+        self.set_len(len + found)?;
+        outcome?;
+        if found == missing { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -5,6 +5,7 @@
 
 mod direct;
 mod drive;
+#[cfg(debug_assertions)]
 mod faulty;
 mod linked;
 mod lock;
@@ -13,6 +14,7 @@ mod slow;
 mod watched;
 
 pub use drive::{Drive, DriveUsage, Speed};
+#[cfg(debug_assertions)]
 pub use faulty::{Fault, FaultyDisk};
 pub(crate) use linked::{LinkedDisk, Links};
 pub use real::RealDisk;
@@ -138,6 +140,12 @@ pub trait DiskFile: Send + Sync {
     /// Drops bytes `range` from the page cache, so that later reads come from the medium: after a failed [`DiskFile::sync`] the two may
     /// differ. Pages that are not written back yet stay cached.
     fn forget_cached(&self, range: Range<u64>) -> io::Result<()>;
+
+    /// Allocates space for `range`, and extends the file with zeros to cover it. Not durable on return.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::StorageFull`] when there is no room. After any error, a part may have been allocated.
+    fn allocate(&self, range: Range<u64>) -> io::Result<()>;
 
     /// Truncates the file to `len` bytes, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;

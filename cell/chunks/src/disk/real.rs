@@ -220,6 +220,10 @@ impl DiskFile for RealFile {
         Ok(rustix::fs::fadvise(&self.file, range.start, Some(len), Advice::DontNeed)?)
     }
 
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(&self.file, FallocateFlags::empty(), range.start, range.end - range.start)?)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         *self.direct.write() = None;
         self.file.set_len(len)

@@ -142,6 +142,10 @@ impl DiskFile for SlowFile {
         self.file()?.forget_cached(range)
     }
 
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        self.file()?.allocate(range)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file()?.set_len(len)
     }

@@ -205,6 +205,10 @@ impl DiskFile for WatchedFile {
         self.disk.call(|| self.file.forget_cached(range))
     }
 
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        self.disk.call(|| self.file.allocate(range))
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.call(|| self.file.set_len(len))
     }

@@ -7,6 +7,7 @@ mod directories;
 mod disks;
 mod faults;
 mod group_commit;
+mod growth;
 mod jobs;
 mod model;
 mod real;

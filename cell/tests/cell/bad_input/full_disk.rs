@@ -2,7 +2,7 @@
 
 use super::cluster::config;
 use bulkhead_cell::node::Node;
-use bulkhead_cell_limits::DISK_RESERVE_BYTES;
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, START_ROOM_AMPLE_BYTES};
 use bulkhead_service::{Env, telemetry::Metrics};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -61,10 +61,19 @@ impl Drop for Disk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_is_full_starts_again() {
+    restart_on_full_disk(512 << 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_scaled_start_room_restarts_on_a_full_disk() {
+    restart_on_full_disk(2 * START_ROOM_AMPLE_BYTES).await;
+}
+
+async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let nobody = ([127, 0, 0, 1], 9).into();
     let mut config = config(dir.path(), 1, "az-a", nobody);
-    let bytes = DISK_RESERVE_BYTES + config.blueprint.sizes.extent_bytes + (512 << 20);
+    let bytes = DISK_RESERVE_BYTES + config.blueprint.sizes.extent_bytes + bytes_beyond_reserve;
     let Some(disk) = Disk::mount(dir.path(), bytes) else {
         // `eprintln!` would be captured by the test harness.
         let skipped = "SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices\n";

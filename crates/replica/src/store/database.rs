@@ -5,7 +5,7 @@
 use super::{
     AppliedState,
     engine::{Make, Stall, StoreMemory},
-    files::DeleteOnDrop,
+    files::{self, DeleteOnDrop},
     garbage::Collector,
     options,
 };
@@ -21,6 +21,7 @@ use rocksdb::{
     WaitForCompactOptions, WriteBatch, WriteOptions, checkpoint::Checkpoint, perf::get_memory_usage_stats,
 };
 use std::{
+    io,
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -105,6 +106,13 @@ impl Rocks {
         let mut wait = WaitForCompactOptions::default();
         wait.set_flush(true);
         self.db.wait_for_compact(&wait).map_err(failed)
+    }
+
+    /// The size of the write-ahead log. A file that RocksDB deletes meanwhile does not count.
+    pub fn wal_bytes(&self) -> io::Result<u64> {
+        let paths = files::children(&self.dir.dir)?;
+        let logs = paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+        Ok(logs.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum())
     }
 
     pub fn memory(&self) -> Result<StoreMemory, StoreError> {

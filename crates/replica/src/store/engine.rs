@@ -1,8 +1,12 @@
 //! The database that holds a state: RocksDB, or memory in a simulation.
 
-use super::{AppliedState, View, database::Rocks, memory::MemoryDatabase};
+use super::{AppliedState, database::Rocks};
+use super::{View, memory::MemoryDatabase};
+#[cfg(debug_assertions)]
+#[cfg(debug_assertions)]
+use crate::machine::Mutation;
 use crate::{
-    machine::{Cursor, Family, Mutation, Reader, StoreError},
+    machine::{Cursor, Family, Reader, StoreError},
     medium::Medium,
     resources::Resources,
     types::{LogId, StoredMembership},
@@ -10,6 +14,7 @@ use crate::{
 use bytes::Bytes;
 use rocksdb::WriteBatch;
 use std::{
+    io,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -18,6 +23,7 @@ use std::{
 /// One open database.
 pub(crate) enum Database {
     Rocks(Arc<Rocks>),
+    #[cfg(debug_assertions)]
     Memory(MemoryDatabase),
 }
 
@@ -51,6 +57,7 @@ pub struct StoreMemory {
 /// Changes that are written atomically.
 pub(crate) enum Batch {
     Rocks(WriteBatch),
+    #[cfg(debug_assertions)]
     Memory(Vec<Mutation>),
 }
 
@@ -66,19 +73,25 @@ impl Database {
     ) -> Result<Self, StoreError> {
         match medium {
             Medium::Files => Ok(Self::Rocks(Arc::new(Rocks::open(dir, families, cache_bytes, resources, may)?))),
+            #[cfg(debug_assertions)]
             Medium::Memory(disk) => Ok(Self::Memory(MemoryDatabase::open(dir, disk, may)?)),
         }
     }
 
     /// What a checkpoint in `dir` has applied. The checkpoint is not changed.
     pub fn peek(dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
-        if MemoryDatabase::is_in(dir) { MemoryDatabase::peek(dir) } else { Rocks::peek(dir, families) }
+        #[cfg(debug_assertions)]
+        if MemoryDatabase::is_in(dir) {
+            return MemoryDatabase::peek(dir);
+        }
+        Rocks::peek(dir, families)
     }
 
     /// Deletes the files once the last reader is gone.
     pub fn doom(&self) {
         match self {
             Self::Rocks(rocks) => rocks.doom(),
+            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.doom(),
         }
     }
@@ -87,6 +100,7 @@ impl Database {
     pub fn applied(&self) -> Result<AppliedState, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.applied(),
+            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.applied(),
         }
     }
@@ -95,6 +109,7 @@ impl Database {
     pub fn sync(&self) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.sync(),
+            #[cfg(debug_assertions)]
             Self::Memory(memory) => {
                 memory.sync();
                 Ok(())
@@ -106,7 +121,17 @@ impl Database {
     pub fn settle(&self) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.settle(),
+            #[cfg(debug_assertions)]
             Self::Memory(_) => Ok(()),
+        }
+    }
+
+    /// The size of the write-ahead log. Zero for a database in memory.
+    pub fn wal_bytes(&self) -> io::Result<u64> {
+        match self {
+            Self::Rocks(rocks) => rocks.wal_bytes(),
+            #[cfg(debug_assertions)]
+            Self::Memory(_) => Ok(0),
         }
     }
 
@@ -114,6 +139,7 @@ impl Database {
     pub fn memory(&self) -> Result<StoreMemory, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.memory(),
+            #[cfg(debug_assertions)]
             Self::Memory(_) => Ok(StoreMemory::default()),
         }
     }
@@ -122,6 +148,7 @@ impl Database {
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.checkpoint(dir),
+            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.checkpoint(dir),
         }
     }
@@ -130,6 +157,7 @@ impl Database {
     pub fn batch(&self) -> Batch {
         match self {
             Self::Rocks(_) => Batch::Rocks(WriteBatch::default()),
+            #[cfg(debug_assertions)]
             Self::Memory(_) => Batch::Memory(Vec::new()),
         }
     }
@@ -138,10 +166,12 @@ impl Database {
     pub fn put(&self, batch: &mut Batch, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.put(batch, family, key, value),
+            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::Put { family, key: key.to_vec(), value: value.to_vec() });
                 Ok(())
             }
+            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -150,10 +180,12 @@ impl Database {
     pub fn delete(&self, batch: &mut Batch, family: Family, key: &[u8]) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete(batch, family, key),
+            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::Delete { family, key: key.to_vec() });
                 Ok(())
             }
+            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -162,10 +194,12 @@ impl Database {
     pub fn delete_range(&self, batch: &mut Batch, family: Family, keys: &Range<Vec<u8>>) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete_range(batch, family, keys),
+            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::DeleteRange { family, keys: keys.clone() });
                 Ok(())
             }
+            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -182,14 +216,17 @@ impl Database {
     ) -> Result<bool, StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.commit(batch, last, membership, version, stall),
+            #[cfg(debug_assertions)]
             (Self::Memory(memory), Batch::Memory(batch)) => {
                 memory.commit(batch, last, membership, version).map(|()| true)
             }
+            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
 }
 
+#[cfg(debug_assertions)]
 fn foreign() -> StoreError {
     StoreError::Store("the batch belongs to another kind of database".into())
 }
@@ -198,6 +235,7 @@ impl Reader for Database {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.get(family, key),
+            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.now().get(family, key),
         }
     }
@@ -205,6 +243,7 @@ impl Reader for Database {
     fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
         match self {
             Self::Rocks(rocks) => rocks.cursor(family),
+            #[cfg(debug_assertions)]
             Self::Memory(_) => Box::new(Walk { view: View::of(self), family, entry: None }),
         }
     }
@@ -212,18 +251,21 @@ impl Reader for Database {
     fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
         match self {
             Self::Rocks(rocks) => rocks.cursor_before(family, end),
+            #[cfg(debug_assertions)]
             Self::Memory(_) => self.cursor(family),
         }
     }
 }
 
 /// A cursor over one family that owns its view.
+#[cfg(debug_assertions)]
 struct Walk {
     view: View,
     family: Family,
     entry: Option<(Vec<u8>, Vec<u8>)>,
 }
 
+#[cfg(debug_assertions)]
 impl Walk {
     fn go(&mut self, to: &[u8]) -> Result<(), StoreError> {
         let mut cursor = self.view.cursor(self.family);
@@ -233,6 +275,7 @@ impl Walk {
     }
 }
 
+#[cfg(debug_assertions)]
 impl Cursor for Walk {
     fn seek(&mut self, key: &[u8]) -> Result<(), StoreError> {
         self.go(key)

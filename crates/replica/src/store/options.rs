@@ -11,7 +11,8 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 use rustix::process::{Resource, getrlimit};
 
 pub(super) fn of_database(resources: Resources) -> Options {
-    let mut options = Options::default();
+    // RocksDB would preallocate a whole memtable for its write-ahead log, even in an empty database.
+    let mut options = Options::default().get_options_from_string("allow_fallocate=false").expect("a valid option");
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_db_write_buffer_size(resources.memtable_bytes as usize);
