@@ -1,0 +1,171 @@
+"""Fleets that earlier versions stored open in this one, and their backups can be restored.
+
+`scripts/stored/COMMIT.tar.xz` is a data directory that the build of COMMIT wrote, and `COMMIT.json` describes its
+contents. `compare.py` compares the two, and does so again after moving the accounts and encrypting old objects.
+"""
+
+import datetime
+import hashlib
+import json
+import os
+import runpy
+import tarfile
+import time
+from pathlib import Path
+
+import pytest
+
+from support import dedup
+from support.fleet import BLUEPRINT, Account, Fleet, read, wait
+from support.tools import SCRIPTS
+
+STORED = SCRIPTS / "stored"
+ORIGINAL_DIRECTORY = "/srv/bulkhead"
+# Nodes know each other by their addresses, so a fleet needs its original ports. The oldest description omits them.
+DEFAULT_PORT = 9600
+
+
+def sha256(data):
+    return hashlib.sha256(data).hexdigest()
+
+
+def unpack(commit, directory):
+    """Extracts a data directory, and points its configurations and links at the new location."""
+    with tarfile.open(STORED / f"{commit}.tar.xz") as archive:
+        for member in archive:
+            member.linkname = member.linkname.replace(ORIGINAL_DIRECTORY, directory)
+            archive.extract(member, directory, filter="tar")
+    for path in Path(directory).rglob("*"):
+        if path.suffix in (".toml", ".json"):
+            path.write_text(path.read_text().replace(ORIGINAL_DIRECTORY, directory))
+
+
+def set_clock(monkeypatch, moment):
+    """Shifts the clock of boto3, and that of programs started from now on, to `moment`."""
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    if not library:
+        pytest.skip("libfaketime is not installed")
+
+    offset = round(moment.timestamp() - time.time())
+    monkeypatch.setattr(
+        "botocore.auth.get_current_datetime",
+        lambda: datetime.datetime.fromtimestamp(time.time() + offset, datetime.UTC),
+    )
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    monkeypatch.setenv("FAKETIME", f"{offset:+}")
+    monkeypatch.setenv("DONT_FAKE_MONOTONIC", "1")
+
+
+class StoredFleet(Fleet):
+    """Runs an hour after it was stored, so that its messages, locks and backups never expire."""
+
+    def __init__(self, programs, commit, monkeypatch):
+        self.description = STORED / f"{commit}.json"
+        self.contents = json.loads(self.description.read_text())
+        stored_at = self.contents["accounts"][0]["store"]["objects"]["chunk"]["modified"]
+        set_clock(monkeypatch, datetime.datetime.fromisoformat(stored_at) + datetime.timedelta(hours=1))
+
+        super().__init__(programs, self.contents.get("port", DEFAULT_PORT))
+        self.stored_data = self.data
+        unpack(commit, self.data)
+
+    def start(self):
+        self.run("dev", "up", "--uncertified", "--port", self.port, "--blueprints", BLUEPRINT.parent)
+
+    def compare(self):
+        """Runs `compare.py` in this process, because `time.sleep` fails under libfaketime."""
+        arguments = [self.description, self.s3_url, f"{self.programs}/bulkhead", self.data, self.stored_data]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("sys.argv", ["compare.py", *arguments])
+            patch.setenv("AWS_CONFIG_FILE", os.devnull)
+            try:
+                runpy.run_path(str(STORED / "compare.py"))
+            except SystemExit as result:
+                assert not result.code, result.code
+
+    def compare_backup(self):
+        """Replaces the fleet with an empty one, into which `compare.py` restores the stored backup."""
+        self.run("dev", "down")
+        self.data = f"{self.dir}/restored"
+        self.start()
+        self.compare()
+
+
+@pytest.fixture
+def open_stored(request, programs, monkeypatch):
+    def start(commit):
+        fleet = StoredFleet(programs, commit, monkeypatch)
+        request.addfinalizer(fleet.down)
+        fleet.start()
+        return fleet
+
+    return start
+
+
+def assert_coded(account, expected):
+    """The index lists only shards for the object, and reading it with an AZ down needs the stored parity."""
+    fleet = account.fleet
+    cell = account.cell()
+    storage = wait("the node's report", lambda: fleet.json("cell", "show", cell)["storage"]["nodes"][0]["storage"])
+    assert storage["coding"]["shards_only_bytes"] >= expected["len"]
+
+    fleet.run("node", "stop", f"{cell}-1")
+    wait("a leader", lambda: account.s3.head_bucket(Bucket=expected["bucket"]))
+    body = account.s3.get_object(Bucket=expected["bucket"], Key=expected["key"])["Body"].read()
+    assert sha256(body) == expected["sha256"]
+    fleet.run("node", "start", f"{cell}-1")
+
+
+def assert_deduplicates(account, expected):
+    """A new upload shares the stored pieces."""
+    bucket = expected["bucket"]
+    assert dedup.is_enabled(account, bucket)
+    assert dedup.sizes(account, bucket) == (expected["logical_bytes"], expected["stored_bytes"])
+
+    body = read(account.s3, bucket, expected["key"])
+    account.s3.put_object(Bucket=bucket, Key="duplicate", Body=body)
+    assert dedup.sizes(account, bucket) == (expected["logical_bytes"] + len(body), expected["stored_bytes"])
+
+
+def assert_archive_restores(account, expected, directory):
+    account.fleet.run("archive", "restore", expected["url"], directory, env=account.environment())
+    files = [path for path in directory.rglob("*") if path.is_file()]
+    assert {str(path.relative_to(directory)): sha256(path.read_bytes()) for path in files} == expected["files"]
+
+
+def assert_queued(account, expected):
+    """Leaves the messages in the queue."""
+    options = {"MaxNumberOfMessages": 10, "VisibilityTimeout": 0, "WaitTimeSeconds": 20}
+    response = account.client("sqs").receive_message(QueueUrl=expected["url"], **options)
+    assert sorted(message["Body"] for message in response.get("Messages", [])) == expected["messages"]
+
+
+def test_stored_fleet_of_the_first_release_opens(open_stored):
+    open_stored("e7364cd").compare()
+
+
+def test_stored_fleet_with_versions_locks_and_users_opens(open_stored):
+    open_stored("75cca00").compare()
+
+
+def test_stored_fleet_with_encryption_and_a_backup_opens(open_stored):
+    fleet = open_stored("e6139a15")
+    fleet.compare()
+    fleet.compare_backup()
+
+
+def test_stored_fleet_with_queues_archives_and_coded_data_opens(open_stored, scratch):
+    fleet = open_stored("0bfcaf21")
+    contents = fleet.contents
+    account = Account(fleet, contents["accounts"][0])
+
+    assert_queued(account, contents["queue"])
+    assert_archive_restores(account, contents["archive"], scratch / "before-move")
+    assert_deduplicates(account, contents["deduplication"])
+    assert_coded(account, contents["coded"])
+
+    fleet.compare()
+    assert_queued(account, contents["queue"])
+    assert_archive_restores(account, contents["archive"], scratch / "after-move")
+
+    fleet.compare_backup()
