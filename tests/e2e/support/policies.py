@@ -9,7 +9,7 @@ def policy(*statements):
     return json.dumps({"Version": "2012-10-17", "Statement": statements})
 
 
-def allow(action, resource="*", **more):
+def allow(action="*", resource="*", **more):
     return {"Effect": "Allow", "Action": action, "Resource": resource, **more}
 
 
