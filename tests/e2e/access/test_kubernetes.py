@@ -103,10 +103,11 @@ class Cluster:
         return self.create(f"{accounts}/{name}/token", spec={"audiences": [AUDIENCE]})["status"]["token"]
 
     def publish_keys(self):
-        command = """create clusterrolebinding issuer-discovery
+        command = """kubectl create clusterrolebinding issuer-discovery
             --clusterrole system:service-account-issuer-discovery --group system:unauthenticated"""
         login = ["--server", self.issuer, "--certificate-authority", self.ca, "--token", self.admin]
-        run_tool(CLIENTS / "kubernetes-client/bin/kubectl", *command.split(), *login, home=self.dir)
+        program, *arguments = command.split()
+        run_tool(CLIENTS / "kubernetes-client/bin" / program, *arguments, *login, home=self.dir)
         wait("the role binding", lambda: self.request("GET", "/openid/v1/jwks")[0] == 200)
 
 
