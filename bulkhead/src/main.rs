@@ -1,25 +1,32 @@
-//! The single executable behind all Bulkhead programs. The name that it is started with selects the command line, a cell node, a
-//! router, a DNS server, a control plane node, a transfer worker, the host agent or the load test.
+//! The executable behind all programs of a fleet. The name that it is started with selects the command line, a cell node, a
+//! router, a DNS server, a control plane node, a transfer worker, the host agent or certification.
 //!
 //! The programs share most of their code, so one executable is smaller than eight, links faster and cannot be partially installed.
 
 mod pages;
 
+use bulkhead_console::Asset;
+use clap::CommandFactory as _;
 use std::{
+    convert::Infallible,
     ffi::{CStr, OsString},
+    io,
+    os::unix::process::CommandExt as _,
     path::Path,
-    process::ExitCode,
+    process::{Command, ExitCode},
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+static CONSOLE_ASSETS: &[Asset] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
 fn main() -> ExitCode {
     let started_as = std::env::args_os().next().map(|path| Path::new(&path).file_name().map(OsString::from));
     let (name, program): (&CStr, fn() -> ExitCode) =
         match started_as.flatten().as_deref().and_then(|name| name.to_str()) {
             Some("bulkhead-cell") => (c"bulkhead-cell", bulkhead_cell::command::main),
-            Some("bulkhead-router") => (c"bulkhead-router", bulkhead_router::command::main),
+            Some("bulkhead-router") => (c"bulkhead-router", || bulkhead_router::command::run(CONSOLE_ASSETS)),
             Some("bulkhead-dns") => (c"bulkhead-dns", bulkhead_dns::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
             Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_control_plane::worker::program::main),
@@ -36,17 +43,34 @@ fn command_line() -> ExitCode {
     // Only packaging and rollouts use these two commands, so the help omits them.
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
-        [command, share] if command == "pages" => match pages::write(Path::new(share)) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("bulkhead: cannot write the manual pages and shell completions: {error}");
-                ExitCode::FAILURE
-            }
-        },
+        [command, share] if command == "pages" => {
+            let Err(error) = write_pages(Path::new(share));
+            eprintln!("bulkhead: cannot write the manual pages and shell completions: {error}");
+            ExitCode::FAILURE
+        }
         [command] if command == "about" => {
             println!("{}", bulkhead_control_plane::provision::builds::About::own(bulkhead_cell_index::format::NEWEST));
             ExitCode::SUCCESS
         }
         _ => bulkhead_cli::main(),
     }
+}
+
+/// Writes the manual pages and shell completions of all programs. Returns only on failure.
+fn write_pages(share: &Path) -> io::Result<Infallible> {
+    let programs = [
+        bulkhead_cli::Arguments::command(),
+        bulkhead_cell::command::Arguments::command(),
+        bulkhead_router::command::Arguments::command(),
+        bulkhead_dns::command::Arguments::command(),
+        bulkhead_control_plane::program::Arguments::command(),
+        bulkhead_control_plane::agent::program::Arguments::command(),
+        bulkhead_control_plane::worker::program::Arguments::command(),
+    ];
+    pages::write(&programs, share)?;
+
+    // Only the drills know all commands of `bulkhead-loadtest`.
+    let drills = bulkhead_loadtest::program::drills_path()?;
+    let error = Command::new(&drills).arg("pages").arg(share).exec();
+    Err(io::Error::other(format!("cannot start {}: {error}", drills.display())))
 }

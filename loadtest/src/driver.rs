@@ -4,6 +4,7 @@
 //! show.
 
 use crate::{client::Outcome, clock, limits::LATENCY_MAX_MICROS, workload::content::Mismatch};
+use futures::future::BoxFuture;
 use hdrhistogram::Histogram;
 use std::{
     collections::BTreeMap,
@@ -99,7 +100,7 @@ pub async fn closed_loop<W: Worker>(workers: Vec<W>, pace: Pace, mut at_window: 
     let end = begin + pace.window;
     let mut tasks = JoinSet::new();
     for worker in workers {
-        tasks.spawn(run(worker, begin, end));
+        spawn(&mut tasks, Box::pin(run(worker, begin, end)));
     }
     tokio::time::sleep_until(begin.into()).await;
     at_window();
@@ -114,12 +115,17 @@ pub async fn closed_loop<W: Worker>(workers: Vec<W>, pace: Pace, mut at_window: 
 }
 
 /// Waits for all tasks and collects their results. The first failure aborts the remaining tasks.
-pub(crate) async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> anyhow::Result<Vec<T>> {
+pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> anyhow::Result<Vec<T>> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {
         results.push(result??);
     }
     Ok(results)
+}
+
+/// Not generic, so that the task's scheduling code is compiled in this crate.
+fn spawn(tasks: &mut JoinSet<Sample>, worker: BoxFuture<'static, Sample>) {
+    tasks.spawn(worker);
 }
 
 async fn run<W: Worker>(mut worker: W, begin: Instant, end: Instant) -> Sample {

@@ -1,29 +1,28 @@
-//! Load tests, fault tests and benchmarks, built on an S3 client that never reports an unknown outcome as success or failure.
+//! Certification of cells, the load generators, and an S3 client that never reports an unknown outcome as success or
+//! failure.
 //!
 //! Uses only S3, the `bulkhead` command line and the processes' public endpoints. Must not depend on any server crate.
+//!
+//! The drills build on this crate, and are not optimised in development builds. An `async fn` is compiled in the
+//! crate that polls it, so futures that do much work per request are boxed or spawned here.
 
 pub mod admin;
-pub mod apart;
+pub mod certificates;
 pub mod certify;
 pub mod client;
 pub mod clock;
 pub mod command;
 pub mod compare;
-pub mod cpu_share;
 pub mod driver;
-#[cfg(test)]
-mod fake;
-pub mod faults;
+pub mod fleet;
 pub mod html;
 pub mod limits;
 pub mod load;
 pub mod machine;
+pub mod meter;
 pub mod null;
 pub mod oracle;
-pub mod powercut;
 pub mod program;
 pub mod report;
-pub mod scenario;
-pub mod settings;
 pub mod tls;
 pub mod workload;

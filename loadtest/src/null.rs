@@ -4,6 +4,7 @@
 
 use crate::{client::Payload, clock, workload::Content};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -34,18 +35,18 @@ struct Store {
 }
 
 /// Serves `listener` until cancelled.
-pub async fn serve(listener: TcpListener, stall: Option<Stall>) {
+pub fn serve(listener: TcpListener, stall: Option<Stall>) -> BoxFuture<'static, ()> {
     let store = Arc::new(Store { objects: Mutex::default(), stall });
-    accept(listener, move |request| answer(store.clone(), request)).await;
+    Box::pin(accept(listener, move |request| answer(store.clone(), request)))
 }
 
 /// Refuses all requests on `listener` with `503 SlowDown` until cancelled.
-pub async fn refuse(listener: TcpListener) {
+pub fn refuse(listener: TcpListener) -> BoxFuture<'static, ()> {
     let slow_down = |_| async {
         let why = Bytes::from_static(b"<Error><Code>SlowDown</Code></Error>");
         Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).body(Payload::Bytes(why))
     };
-    accept(listener, slow_down).await;
+    Box::pin(accept(listener, slow_down))
 }
 
 async fn accept<A, E>(listener: TcpListener, answer: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static)

@@ -1,33 +1,69 @@
-//! The `bulkhead-loadtest` program: its arguments and its runtime.
+//! The `bulkhead-loadtest` program: runs certification itself, and forwards everything else to `bulkhead-drills`.
+//!
+//! Rollouts and host agents copy only the `bulkhead` executable, so certification must work without the drills.
 
-use crate::command::{Arguments, Command, run};
-use clap::Parser;
-use std::process::ExitCode;
-use tokio::signal::unix::{SignalKind, signal};
+use crate::command::{Arguments, Command};
+use anyhow::Context as _;
+use clap::{Parser as _, Subcommand as _};
+use futures::future::LocalBoxFuture;
+use std::{
+    convert::Infallible,
+    env, io,
+    os::unix::process::CommandExt as _,
+    path::PathBuf,
+    process::{self, ExitCode},
+};
 
 /// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    let command = env::args_os().nth(1).unwrap_or_default();
+    let command = command.to_string_lossy();
+
+    let is_built_in = Command::has_subcommand(&command) || matches!(&*command, "-V" | "--version");
+    if !is_built_in {
+        let Err(error) = exec_drills();
+        eprintln!("bulkhead-loadtest: {error:#}");
+        eprintln!(
+            "Only certify, verify, diff and report work without bulkhead-drills. For the other commands, copy it \
+             from the Bulkhead package to that path."
+        );
+
+        // The help for the built-in commands is still available.
+        if !matches!(&*command, "" | "help" | "-h" | "--help") {
+            return ExitCode::FAILURE;
+        }
+    }
+
+    block_on(Arguments::parse().command.run())
+}
+
+/// The path of the `bulkhead-drills` executable of this build.
+///
+/// # Errors
+/// When the path of the running executable is not known.
+pub fn drills_path() -> io::Result<PathBuf> {
+    Ok(env::current_exe()?.with_file_name("bulkhead-drills"))
+}
+
+/// Replaces this process with `bulkhead-drills`. The program name is kept, because the help prints it.
+fn exec_drills() -> anyhow::Result<Infallible> {
+    let path = drills_path().context("cannot locate bulkhead-drills")?;
+    let mut arguments = env::args_os();
+    let name = arguments.next().unwrap_or_default();
+
+    let error = process::Command::new(&path).arg0(name).args(arguments).exec();
+    Err(error).with_context(|| format!("cannot start {}", path.display()))
+}
+
+/// Runs a command on a new runtime, and prints its error.
 #[tokio::main]
-pub async fn main() -> ExitCode {
-    match start(Arguments::parse()).await {
+pub async fn block_on(command: LocalBoxFuture<'static, anyhow::Result<()>>) -> ExitCode {
+    match command.await {
         Ok(()) => ExitCode::SUCCESS,
         // Without the backtrace that a returned error is printed with.
         Err(error) => {
             eprintln!("bulkhead-loadtest: {error:#}");
             ExitCode::FAILURE
         }
-    }
-}
-
-async fn start(arguments: Arguments) -> anyhow::Result<()> {
-    // `certify` handles an interrupt itself, because it first cleans up the cell.
-    if matches!(arguments.command, Command::Certify(_)) {
-        return run(arguments.command).await;
-    }
-    let mut terminated = signal(SignalKind::terminate())?;
-    // Dropping the scenario stops the processes that it started, and unmounts its volumes.
-    tokio::select! {
-        ended = run(arguments.command) => ended,
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
-        _ = terminated.recv() => anyhow::bail!("terminated"),
     }
 }

@@ -13,10 +13,10 @@ use super::{
     subject::Node,
 };
 use crate::driver::Sample;
+use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{
     Blueprint,
     api::faults::Fault,
-    certificate::Threshold,
     certification::{Phase, Timetable},
     text,
 };

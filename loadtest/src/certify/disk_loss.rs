@@ -5,12 +5,12 @@
 use super::{judge, loads::TENANTS, mix, rebuild::Rebuild, record::PhaseTrace, run::Run, subject::CellUnderTest};
 use crate::load::{Account, Engine};
 use anyhow::Context as _;
+use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
     api::{
         cell::{NodeDisk, NodeDiskState},
         faults::Fault,
     },
-    certificate::{Criterion, Threshold},
     certification::Profile,
     text,
 };

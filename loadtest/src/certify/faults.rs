@@ -14,9 +14,9 @@ use crate::{
     load::Phase as Stretch,
 };
 use anyhow::Context as _;
+use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{
     api::faults::Fault,
-    certificate::Threshold,
     certification::{Phase, Profile},
 };
 use futures::future::try_join_all;

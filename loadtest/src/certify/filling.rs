@@ -11,7 +11,8 @@ use crate::{
     workload::Content,
 };
 use anyhow::Context as _;
-use bulkhead_model::{api::cell::CellUsage, blueprint::Capacity, certificate::Threshold, certification::Phase};
+use bulkhead_api::certificate::Threshold;
+use bulkhead_model::{api::cell::CellUsage, blueprint::Capacity, certification::Phase};
 use std::{
     sync::{
         Arc,

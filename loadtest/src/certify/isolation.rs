@@ -9,9 +9,9 @@ use super::{
 };
 use crate::load::Phase as Stretch;
 use anyhow::Context as _;
+use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
     AccountLimits, Blueprint,
-    certificate::{Criterion, Threshold},
     certification::{Phase, Profile},
 };
 use std::time::Duration;

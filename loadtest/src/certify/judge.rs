@@ -1,11 +1,8 @@
 //! Computes the figures of a phase, and compares them with the blueprint's objectives. Pure.
 
 use crate::load::{GroupResult, Kind, KindResult, PhaseResult, Report};
-use bulkhead_model::{
-    Blueprint,
-    certificate::{Criterion, Threshold},
-    certification::Phase,
-};
+use bulkhead_api::certificate::{Criterion, Threshold};
+use bulkhead_model::{Blueprint, certification::Phase};
 use std::collections::BTreeMap;
 
 /// Measured values by name. The name ends in the unit.

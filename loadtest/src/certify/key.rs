@@ -1,7 +1,7 @@
 //! The key that signs certificates. It is in a file that only its owner may read, with the public key in a second file beside it.
 
 use anyhow::Context as _;
-use bulkhead_model::{SigningKey, VerifyingKey};
+use bulkhead_api::certificate::{SigningKey, VerifyingKey};
 use rand::{RngExt as _, rngs::StdRng};
 use std::{
     fs::OpenOptions,

@@ -27,11 +27,11 @@ pub(super) const CODING_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The error of a read that was refused because of overload.
-pub(crate) const SLOW_DOWN: &str = "503 SlowDown";
+pub const SLOW_DOWN: &str = "503 SlowDown";
 
 /// Objects of equal size in an account of their own.
 #[derive(Clone)]
-pub(crate) struct LargeObjects {
+pub struct LargeObjects {
     account: Account,
     count: u64,
     size: u64,
@@ -171,17 +171,17 @@ impl Worker for Reader {
 
 impl CellUnderTest {
     /// The progress of coding in the whole cell.
-    pub(crate) async fn coding(&self) -> anyhow::Result<CodingFigures> {
+    pub async fn coding(&self) -> anyhow::Result<CodingFigures> {
         self.leader().await?.admin.storage().await?.coding.context("the cell does not report erasure coding")
     }
 
     /// The stored bytes that are read from shards, whether or not their copies still exist.
-    pub(crate) async fn bytes_with_shards(&self) -> anyhow::Result<u64> {
+    pub async fn bytes_with_shards(&self) -> anyhow::Result<u64> {
         self.coding().await.map(|coding| coding.coded_bytes + coding.shards_only_bytes)
     }
 
     /// The nodes of an AZ that does not have the leader, and all other nodes.
-    pub(crate) async fn split_off_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
+    pub async fn split_off_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
         let leader = self.leader().await?;
         let other = self.nodes.iter().find(|node| node.az != leader.az).context("a cell has three AZs")?;
         Ok(self.nodes.iter().cloned().partition(|node| node.az == other.az))

@@ -11,10 +11,8 @@ use crate::{
     load::{Phase as Stretch, PhaseResult},
 };
 use anyhow::Context as _;
-use bulkhead_model::{
-    certificate::Threshold,
-    certification::{Phase, Profile},
-};
+use bulkhead_api::certificate::Threshold;
+use bulkhead_model::certification::{Phase, Profile};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The load of the warm-up, as a share of the declared rate.

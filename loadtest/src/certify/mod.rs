@@ -25,18 +25,18 @@ mod run;
 mod subject;
 
 pub use key::{read_or_make, read_public};
-pub(crate) use large_objects::{LargeObjects, SLOW_DOWN};
+pub use large_objects::{LargeObjects, SLOW_DOWN};
 pub use options::{Broken, Certify};
 pub use rebuild::Rebuild;
 pub use record::{Event, PhaseTrace, Step, Tick, Trace};
-pub(crate) use run::declared_load;
+pub use run::declared_load;
 pub use subject::{CellUnderTest, Node};
 
 use crate::{clock, html, load::View, machine};
 use anyhow::Context as _;
+use bulkhead_api::certificate::{CERTIFICATE_VERSION, Certificate, Machine, PhaseFigures, Refusal, Statement};
 use bulkhead_model::{
-    Certificate, Timestamp,
-    certificate::{CERTIFICATE_VERSION, Machine, PhaseFigures, Refusal, Statement},
+    Timestamp,
     certification::{Phase, Profile},
 };
 use run::Run;

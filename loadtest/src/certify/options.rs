@@ -5,8 +5,8 @@ use super::{
     subject::{CellUnderTest, Elsewhere},
 };
 use crate::{
-    faults::{Cluster, ClusterOptions, PrivateCluster, binaries},
-    limits::FILLING_MAX,
+    fleet::{Cluster, TemporaryFleet, binaries},
+    limits::{CLUSTER_FREE_BYTES, FILLING_MAX},
     load::Mode,
     tls::TlsOptions,
 };
@@ -90,13 +90,13 @@ enum ProfileName {
 /// The cell under test, and its private cluster if it has one.
 pub struct Site {
     pub subject: CellUnderTest,
-    private: Option<PrivateCluster>,
+    private: Option<TemporaryFleet>,
 }
 
 impl Site {
     /// The last lines of each log of the private cluster.
     pub fn logs(&self) -> String {
-        self.private.as_ref().map(PrivateCluster::logs).unwrap_or_default()
+        self.private.as_ref().map(TemporaryFleet::logs).unwrap_or_default()
     }
 }
 
@@ -107,10 +107,12 @@ impl Certify {
     /// When the cell does not exist or does not answer.
     pub(super) async fn open(&self) -> anyhow::Result<Site> {
         if self.private_cluster {
-            let without_isolation = self.broken == Some(Broken::NoAdmission);
-            let private =
-                PrivateCluster::up_on(&binaries()?, ClusterOptions { without_isolation, ..ClusterOptions::default() })
-                    .await?;
+            let mut blueprint = TemporaryFleet::blueprint()?;
+            blueprint.isolation.enabled = self.broken != Some(Broken::NoAdmission);
+
+            let binaries = binaries()?;
+            let directory = TemporaryFleet::create_directory(&binaries, CLUSTER_FREE_BYTES)?;
+            let private = TemporaryFleet::start(&binaries, directory, &blueprint, &[]).await?;
             let subject = CellUnderTest::local(private.cluster(), &self.cell).await?;
             return Ok(Site { subject, private: Some(private) });
         }

@@ -2,11 +2,8 @@
 
 use super::judge::Figures;
 use crate::load::{ClientFigures, Report, SecondResult};
-use bulkhead_model::{
-    Certificate,
-    certificate::{Criterion, Threshold},
-    certification::Phase,
-};
+use bulkhead_api::certificate::{Certificate, Criterion, Threshold};
+use bulkhead_model::certification::Phase;
 use serde::{Deserialize, Serialize};
 
 /// The trace of a whole run, with its certificate.

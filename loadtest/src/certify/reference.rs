@@ -6,11 +6,8 @@
 use super::{PhaseTrace, subject::CellUnderTest};
 use crate::compare::{self, Case, Side, Windows};
 use anyhow::Context as _;
-use bulkhead_model::{
-    Certificate,
-    certificate::{BANDED, Threshold},
-    certification::{Phase, Profile},
-};
+use bulkhead_api::certificate::{BANDED, Certificate, Threshold};
+use bulkhead_model::certification::{Phase, Profile};
 use std::{path::Path, time::Duration};
 
 /// The loads that are measured in turns: small objects, with enough clients to saturate a cell.

@@ -5,7 +5,8 @@ use crate::{
     client::{Outcome, PayloadHash, Put, Refusal, Session},
     load::Verified,
 };
-use bulkhead_model::{api::faults::Ballast, certificate::Threshold};
+use bulkhead_api::certificate::Threshold;
+use bulkhead_model::api::faults::Ballast;
 use std::time::Duration;
 
 /// The room that is left in the cell while its limits are tested. Ballast fills the rest.

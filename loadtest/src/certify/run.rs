@@ -11,10 +11,8 @@ use crate::{
     load::{Engine, Phase as Stretch, Report, View, Workload},
 };
 use anyhow::Context as _;
-use bulkhead_model::{
-    certificate::Threshold,
-    certification::{Phase, Profile, Timetable},
-};
+use bulkhead_api::certificate::Threshold;
+use bulkhead_model::certification::{Phase, Profile, Timetable};
 use std::time::{Duration, Instant};
 
 /// The criterion that fails a phase which ended with an error, whatever it measured.
@@ -222,7 +220,7 @@ pub async fn engine(
 }
 
 /// Prepares the blueprint's declared load, for use outside a certification.
-pub(crate) async fn declared_load(subject: &CellUnderTest) -> anyhow::Result<Engine> {
+pub async fn declared_load(subject: &CellUnderTest) -> anyhow::Result<Engine> {
     let timetable = subject.blueprint.certification.timetable(Profile::Quick);
     Ok(engine(subject, mix::declared(&subject.blueprint, timetable), timetable, super::SEED).await?.0)
 }

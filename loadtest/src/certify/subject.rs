@@ -6,12 +6,11 @@
 use super::key::dice;
 use crate::{
     admin::{Admin, CallError},
-    client::{Credentials, ListQuery, Outcome, PayloadHash, Session, Target},
+    client::{Credentials, ListQuery, Outcome, PayloadHash, Session, Target, first_bucket},
     clock,
-    faults::{Cluster, Role},
+    fleet::{Cluster, Role},
     limits::{ACCOUNTS_TRIED, POLL, RESTART_TIMEOUT, VERIFY_TIMEOUT},
     load::Account,
-    scenario::first_bucket,
     tls::{Tls, TlsFiles},
 };
 use anyhow::Context as _;

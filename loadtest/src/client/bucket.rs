@@ -1,9 +1,18 @@
 //! Buckets.
 
-use super::{call::Call, outcome::Outcome, session::Session};
-use crate::limits::ANSWER_BYTES_MAX;
+use super::{
+    call::Call,
+    outcome::Outcome,
+    session::{Session, Target},
+    sign::PayloadHash,
+};
+use crate::{
+    clock,
+    limits::{ANSWER_BYTES_MAX, VERIFY_TIMEOUT},
+};
 use http::Method;
 use serde::Deserialize;
+use std::sync::Arc;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -22,6 +31,15 @@ struct Buckets {
 #[serde(rename_all = "PascalCase")]
 struct Bucket {
     name: String,
+}
+
+/// Creates the first bucket of a new account. Retries, because a router may not know the account yet.
+///
+/// # Errors
+/// The last answer, if no attempt succeeded in time.
+pub async fn first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<()> {
+    let mut session = Session::new(target.clone(), PayloadHash::Signed);
+    clock::retry(VERIFY_TIMEOUT, async || session.ensure_bucket(bucket).await.required("creating a bucket")).await
 }
 
 impl Session {

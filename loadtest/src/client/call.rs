@@ -5,6 +5,7 @@ use super::{
     outcome::{Lost, Outcome},
 };
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -110,19 +111,21 @@ impl Answer {
     }
 
     /// The whole body. More than `limit` bytes are an error.
-    pub async fn read(mut self, limit: usize) -> Outcome<Bytes> {
-        let mut whole = BytesMut::new();
-        loop {
-            match self.next().await {
-                Outcome::Ok(None) => return Outcome::Ok(whole.freeze()),
-                Outcome::Ok(Some(piece)) if whole.len() + piece.len() > limit => {
-                    return Outcome::Unknown(Lost::Malformed(format!("more than {limit} bytes")));
+    pub fn read(mut self, limit: usize) -> BoxFuture<'static, Outcome<Bytes>> {
+        Box::pin(async move {
+            let mut whole = BytesMut::new();
+            loop {
+                match self.next().await {
+                    Outcome::Ok(None) => return Outcome::Ok(whole.freeze()),
+                    Outcome::Ok(Some(piece)) if whole.len() + piece.len() > limit => {
+                        return Outcome::Unknown(Lost::Malformed(format!("more than {limit} bytes")));
+                    }
+                    Outcome::Ok(Some(piece)) => whole.extend_from_slice(&piece),
+                    Outcome::Refused(refusal) => return Outcome::Refused(refusal),
+                    Outcome::Unsent(why) => return Outcome::Unsent(why),
+                    Outcome::Unknown(lost) => return Outcome::Unknown(lost),
                 }
-                Outcome::Ok(Some(piece)) => whole.extend_from_slice(&piece),
-                Outcome::Refused(refusal) => return Outcome::Refused(refusal),
-                Outcome::Unsent(why) => return Outcome::Unsent(why),
-                Outcome::Unknown(lost) => return Outcome::Unknown(lost),
             }
-        }
+        })
     }
 }

@@ -19,6 +19,7 @@ mod sign;
 mod tests;
 
 pub use body::Payload;
+pub use bucket::first_bucket;
 pub use call::{Answer, Call};
 pub use list::{ListQuery, Listed, ListedObject, Page};
 pub use multipart::{Part, Upload};

@@ -11,6 +11,7 @@ use crate::{
     workload::{Content, content::Mismatch},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures::future::BoxFuture;
 use http::Method;
 use quick_xml::escape::escape;
 use sha2::{Digest as _, Sha256};
@@ -75,11 +76,13 @@ impl Condition {
 
 impl Session {
     /// Writes one object in one request.
-    pub async fn put(&mut self, put: &Put<'_>) -> Outcome<Stored> {
-        let call = Call::new(Method::PUT, put.bucket, put.key)
-            .header(VERSION, put.version.to_string())
-            .payload(Payload::whole(put.content));
-        self.call(put.condition.apply(call)).await.and_then(async |answer| stored(&answer)).await
+    pub fn put<'a>(&'a mut self, put: &'a Put<'_>) -> BoxFuture<'a, Outcome<Stored>> {
+        Box::pin(async move {
+            let call = Call::new(Method::PUT, put.bucket, put.key)
+                .header(VERSION, put.version.to_string())
+                .payload(Payload::whole(put.content));
+            self.call(put.condition.apply(call)).await.and_then(async |answer| stored(&answer)).await
+        })
     }
 
     /// Makes sure that an object exists before a run, without overwriting one. Retries while the service refuses for overload or the
@@ -102,8 +105,10 @@ impl Session {
     }
 
     /// Starts reading an object.
-    pub async fn get(&mut self, bucket: &str, key: &str) -> Outcome<Download> {
-        self.call(Call::new(Method::GET, bucket, key)).await.and_then(async |answer| download(answer)).await
+    pub fn get<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
+        Box::pin(async move {
+            self.call(Call::new(Method::GET, bucket, key)).await.and_then(async |answer| download(answer)).await
+        })
     }
 
     /// Reads an object and compares it with `expected`, as [`Download::verify`] does.
@@ -119,13 +124,15 @@ impl Session {
     }
 
     /// Reads an object's headers.
-    pub async fn head(&mut self, bucket: &str, key: &str) -> Outcome<Download> {
-        self.call(Call::new(Method::HEAD, bucket, key)).await.and_then(async |answer| download(answer)).await
+    pub fn head<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
+        Box::pin(async move {
+            self.call(Call::new(Method::HEAD, bucket, key)).await.and_then(async |answer| download(answer)).await
+        })
     }
 
     /// Deletes an object. Deleting a missing object succeeds.
-    pub async fn delete(&mut self, bucket: &str, key: &str) -> Outcome<()> {
-        self.call(Call::new(Method::DELETE, bucket, key)).await.map(|_| ())
+    pub fn delete<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<()>> {
+        Box::pin(async move { self.call(Call::new(Method::DELETE, bucket, key)).await.map(|_| ()) })
     }
 
     /// Deletes up to 1,000 objects, as many as a page of a listing has. Returns how many could not be deleted.
@@ -145,27 +152,29 @@ impl Session {
 
 impl Download {
     /// Reads the body to its end and compares it with `expected` from `offset` on. Returns the number of bytes or the first mismatch.
-    pub async fn verify(mut self, expected: Content, offset: u64) -> Outcome<Result<u64, Mismatch>> {
-        // A truncated object has a Content-Length that matches its body.
-        let length = if self.answer.header("content-range").is_some() { self.length } else { expected.len() };
-        let mut received = 0;
-        loop {
-            match self.answer.next().await {
-                Outcome::Ok(Some(piece)) => {
-                    if let Err(mismatch) = expected.check(offset + received, &piece) {
-                        return Outcome::Ok(Err(mismatch));
+    pub fn verify(mut self, expected: Content, offset: u64) -> BoxFuture<'static, Outcome<Result<u64, Mismatch>>> {
+        Box::pin(async move {
+            // A truncated object has a Content-Length that matches its body.
+            let length = if self.answer.header("content-range").is_some() { self.length } else { expected.len() };
+            let mut received = 0;
+            loop {
+                match self.answer.next().await {
+                    Outcome::Ok(Some(piece)) => {
+                        if let Err(mismatch) = expected.check(offset + received, &piece) {
+                            return Outcome::Ok(Err(mismatch));
+                        }
+                        received += piece.len() as u64;
                     }
-                    received += piece.len() as u64;
+                    Outcome::Ok(None) if received == length => return Outcome::Ok(Ok(received)),
+                    Outcome::Ok(None) => {
+                        return Outcome::Ok(Err(Mismatch::Length { expected: length, received }));
+                    }
+                    Outcome::Refused(refusal) => return Outcome::Refused(refusal),
+                    Outcome::Unsent(why) => return Outcome::Unsent(why),
+                    Outcome::Unknown(lost) => return Outcome::Unknown(lost),
                 }
-                Outcome::Ok(None) if received == length => return Outcome::Ok(Ok(received)),
-                Outcome::Ok(None) => {
-                    return Outcome::Ok(Err(Mismatch::Length { expected: length, received }));
-                }
-                Outcome::Refused(refusal) => return Outcome::Refused(refusal),
-                Outcome::Unsent(why) => return Outcome::Unsent(why),
-                Outcome::Unknown(lost) => return Outcome::Unknown(lost),
             }
-        }
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use super::{
     session::Session,
 };
 use crate::limits::{ANSWER_BYTES_MAX, MESSAGE_BATCH};
+use futures::future::BoxFuture;
 use http::Method;
 use serde::{
     Deserialize,
@@ -85,19 +86,19 @@ impl Session {
     }
 
     /// Waits up to `wait_seconds` for a batch of messages, and hides them for `visibility_seconds`.
-    pub async fn receive_messages(
+    pub fn receive_messages(
         &mut self,
         queue: &str,
         wait_seconds: u32,
         visibility_seconds: u32,
-    ) -> Outcome<Vec<Message>> {
+    ) -> BoxFuture<'_, Outcome<Vec<Message>>> {
         let fields = [
             ("QueueUrl", queue.into()),
             ("MaxNumberOfMessages", MESSAGE_BATCH.into()),
             ("WaitTimeSeconds", wait_seconds.into()),
             ("VisibilityTimeout", visibility_seconds.into()),
         ];
-        self.sqs::<Received>("ReceiveMessage", fields).await.map(|received| received.messages)
+        Box::pin(async move { self.sqs::<Received>("ReceiveMessage", fields).await.map(|received| received.messages) })
     }
 
     /// Deletes a batch of messages, which must not be empty. Returns how many were deleted.
@@ -106,11 +107,17 @@ impl Session {
         self.batch("DeleteMessageBatch", queue, "ReceiptHandle", handles).await
     }
 
-    async fn batch(&mut self, action: &str, queue: &str, field: &str, values: Vec<&str>) -> Outcome<usize> {
+    fn batch(
+        &mut self,
+        action: &'static str,
+        queue: &str,
+        field: &str,
+        values: Vec<&str>,
+    ) -> BoxFuture<'_, Outcome<usize>> {
         let entries = values.into_iter().enumerate();
         let entries = entries.map(|(id, value)| Value::from_iter([("Id", id.to_string()), (field, value.to_owned())]));
         let fields = [("QueueUrl", queue.into()), ("Entries", entries.collect())];
-        self.sqs::<Batch>(action, fields).await.map(|batch| batch.successful.len())
+        Box::pin(async move { self.sqs::<Batch>(action, fields).await.map(|batch| batch.successful.len()) })
     }
 
     async fn sqs<T: DeserializeOwned>(

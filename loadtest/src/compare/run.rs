@@ -10,9 +10,10 @@ use super::{
 use crate::{
     clock,
     driver::{Sample, Worker as _},
+    meter::Meter,
     report::Cost,
-    scenario::Meter,
 };
+use futures::future::LocalBoxFuture;
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -95,27 +96,29 @@ async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When the objects to delete cannot be written.
-pub async fn window(case: Case, side: &Side, windows: Windows) -> anyhow::Result<Window> {
-    let meter = Meter::of(side.pids.clone(), side.data.as_deref());
-    let (sample, cost) = if let Case::Delete { clients } = case {
-        side.fill(windows.delete_keys, work::doomed_key, 64).await?;
-        let before = meter.read();
-        let sample = delete_all(side, case, clients, windows.delete_keys).await?;
-        let cost = meter.read().since(&before, &sample);
-        (sample, cost)
-    } else {
-        let clients = (0..case.clients()).map(|index| Client::new(side, case, index)).collect();
-        meter.measure(clients, windows.lasts).await
-    };
-    let counted = if case.unit() == "requests" { sample.operations } else { sample.bytes };
-    let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1_000.0;
-    Ok(Window {
-        per_second: counted as f64 / sample.seconds.max(f64::MIN_POSITIVE),
-        operations: sample.operations,
-        p50_ms: millis(0.5),
-        p99_ms: millis(0.99),
-        errors: sample.errors,
-        cost,
+pub fn window(case: Case, side: &Side, windows: Windows) -> LocalBoxFuture<'_, anyhow::Result<Window>> {
+    Box::pin(async move {
+        let meter = Meter::of(side.pids.clone(), side.data.as_deref());
+        let (sample, cost) = if let Case::Delete { clients } = case {
+            side.fill(windows.delete_keys, work::doomed_key, 64).await?;
+            let before = meter.read();
+            let sample = delete_all(side, case, clients, windows.delete_keys).await?;
+            let cost = meter.read().since(&before, &sample);
+            (sample, cost)
+        } else {
+            let clients = (0..case.clients()).map(|index| Client::new(side, case, index)).collect();
+            meter.measure(clients, windows.lasts).await
+        };
+        let counted = if case.unit() == "requests" { sample.operations } else { sample.bytes };
+        let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1_000.0;
+        Ok(Window {
+            per_second: counted as f64 / sample.seconds.max(f64::MIN_POSITIVE),
+            operations: sample.operations,
+            p50_ms: millis(0.5),
+            p99_ms: millis(0.99),
+            errors: sample.errors,
+            cost,
+        })
     })
 }
 

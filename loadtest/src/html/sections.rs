@@ -8,11 +8,8 @@ use crate::{
     certify::{Event, PhaseTrace, Tick, Trace},
     load::Report,
 };
-use bulkhead_model::{
-    Timestamp,
-    certificate::{Criterion, Machine, Statement, Threshold},
-    certification::Phase,
-};
+use bulkhead_api::certificate::{Criterion, Machine, Statement, Threshold};
+use bulkhead_model::{Timestamp, certification::Phase};
 
 /// The report of a certification.
 pub fn of_trace(trace: &Trace) -> String {

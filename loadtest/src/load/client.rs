@@ -16,6 +16,7 @@ use crate::{
 use rand::{SeedableRng as _, rngs::StdRng};
 use rand_distr::{Distribution as _, Zipf};
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 /// Parts of a multipart object.
 const PARTS: u64 = 3;
@@ -32,8 +33,12 @@ impl Client {
         Self { session: Session::new(target, PayloadHash::Unsigned), tenant, recorder }
     }
 
-    /// Serves requests from the queue until the run is over.
-    pub async fn run(mut self, queue: Arc<Queue>) {
+    /// Starts a task that serves requests from the queue until the run is over.
+    pub fn spawn(self, queue: Arc<Queue>, tasks: &mut JoinSet<()>) {
+        tasks.spawn(self.run(queue));
+    }
+
+    async fn run(mut self, queue: Arc<Queue>) {
         while let Some(due) = queue.next().await {
             let end = self.serve(due.kind, due.dice).await;
             self.recorder.record(due.when, due.kind, end, clock::now().saturating_duration_since(due.at));

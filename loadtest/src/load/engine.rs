@@ -178,7 +178,7 @@ impl Engine {
             for number in numbers.by_ref().take(connections.into()) {
                 let target = self.target(tenant, number);
                 let client = Client::new(tenant.clone(), target, recorders[tenant.number].clone());
-                clients.spawn(client.run(queue.clone()));
+                client.spawn(queue.clone(), &mut clients);
             }
         }
         let stop = StopOnDrop(Arc::default());

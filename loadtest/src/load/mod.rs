@@ -16,8 +16,6 @@ mod recorder;
 mod results;
 mod scheduler;
 mod sizes;
-#[cfg(test)]
-mod tests;
 mod verify;
 mod view;
 mod workload;

@@ -1,13 +1,5 @@
-//! A library that decides whether a store's reads and listings are correct, given everything that was written.
-//!
-//! A write of unknown outcome stays possible until a read has seen it. Knows nothing of HTTP or of the store's operation.
+//! Decides whether a store's responses are correct, given the history of all requests. Knows nothing of HTTP.
 
 pub mod history;
-pub mod ledger;
-pub mod register;
-#[cfg(test)]
-mod soundness;
 
 pub use history::{Action, Inconsistent, Operation, When};
-pub use ledger::{Ledger, Summary};
-pub use register::{Fate, Reading, Register, Seen, Violation, WriteId};

@@ -1,0 +1,26 @@
+//! `bulkhead-drills`: the fault drills and benchmarks of `bulkhead-loadtest`, which servers do not need.
+
+#[path = "../pages.rs"]
+mod pages;
+
+use bulkhead_drills::command::{self, Arguments};
+use clap::CommandFactory as _;
+use std::{path::Path, process::ExitCode};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    match arguments.as_slice() {
+        // Only `bulkhead pages` uses this command, so the help omits it.
+        [command, share] if command == "pages" => match pages::write(&[Arguments::command()], Path::new(share)) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("bulkhead-drills: cannot write the manual pages and shell completions: {error}");
+                ExitCode::FAILURE
+            }
+        },
+        _ => command::main(),
+    }
+}

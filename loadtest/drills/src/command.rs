@@ -1,0 +1,197 @@
+//! The whole command line of `bulkhead-loadtest`. It includes certification, so that the help is complete.
+
+use crate::scenario::{
+    bench, bigobject, chaos, coding, compare, corrupt, crash, disks, events, fill, graynode, growth, listing, load,
+    moves, neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks,
+    sickcell, slowclients, warp, wipe,
+};
+use bulkhead_loadtest::program;
+use clap::{Parser, Subcommand};
+use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Run load tests, fault tests and benchmarks against Bulkhead.
+#[derive(Debug, Parser)]
+#[command(name = "bulkhead-loadtest", version)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// All commands.
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Measure PUT and GET throughput and latency
+    ///
+    /// Sends requests both through the router and directly to a node.
+    Bench(bench::Bench),
+    /// Kill servers under load and verify every object
+    ///
+    /// Kills cell nodes, the router and the control plane.
+    #[command(alias = "drill")]
+    Chaos(chaos::Chaos),
+    /// Test health checks and runbooks against common faults
+    ///
+    /// Checks that `bulkhead health` reports each fault promptly and that its runbook fixes it.
+    Runbooks(runbooks::Runbooks),
+    /// Crash nodes and verify every object
+    ///
+    /// Crashes happen both at random times and at predefined points in the code.
+    Crash(rounds::Options),
+    /// Partition the network and verify every object (requires root)
+    ///
+    /// Includes links that fail in only one direction.
+    Partition(rounds::Options),
+    /// Simulate power failures and verify every object
+    ///
+    /// Data that was not synced to disk is lost or partially written.
+    Powercut(powercut::Options),
+    /// Corrupt a node's files and check that they are repaired
+    ///
+    /// Flips bits while another node is down. Every object must remain readable.
+    Corrupt(corrupt::Corrupt),
+    /// Wipe and replace a node under load
+    ///
+    /// Measures the effect on clients.
+    Wipe(wipe::Wipe),
+    /// Measure throughput and repair with several disks per node
+    ///
+    /// Starts temporary fleets with throttled disks. Compares one disk with six, then hangs and loses a disk under load.
+    Disks(disks::Options),
+    /// Measure the disk space, read rate and cost of erasure coding
+    ///
+    /// Starts two temporary fleets, and compares coded data with replicated data, also with an AZ down.
+    Coding(coding::Options),
+    /// Move accounts between cells under load
+    ///
+    /// Also crashes servers during moves, undoes a move, drains a cell, and verifies every object.
+    Moves(moves::Options),
+    /// Check that every upload has its event despite crashes and a move
+    ///
+    /// Kills nodes, routers and consumers during the uploads. Also checks that every event has its object.
+    Events(events::faults::Options),
+    /// Print and delete the events in a queue; started by `events`
+    #[command(hide = true)]
+    EventsConsumer(events::consumer::Options),
+    /// Measure the cost of notifications and the performance of queues
+    EventsBench(events::bench::Options),
+    /// Fill a cell to its capacity and disk limits
+    ///
+    /// The cell must reject writes with clear errors and recover on its own.
+    Fill(fill::Fill),
+    /// Check that deleting objects frees disk space
+    ///
+    /// Deletes most objects and verifies the rest.
+    Reclaim(reclaim::Reclaim),
+    /// Damage an account, rewind it and verify every object
+    ///
+    /// Overwrites or deletes 30% of the objects before the rewind.
+    #[command(alias = "restore")]
+    Rewind(rewind::Rewind),
+    /// Check that exactly one concurrent conditional write succeeds
+    Racers(racers::Racers),
+    /// Run a workload at a fixed request rate
+    ///
+    /// The load is open-loop: latency is measured from the time each request was scheduled.
+    Load(load::Load),
+    /// Run a no-op server to measure the load generator's own limit
+    Null(null::Null),
+    /// Measure server memory while transferring one large object
+    Bigobject(bigobject::BigObject),
+    /// Measure how a noisy account affects other accounts
+    Neighbours(neighbours::Neighbours),
+    /// Overload a cell and measure goodput, latency and recovery
+    Overload(overload::Overload),
+    /// Compare the CPU cost of rejecting and serving a request
+    Refusal(refusal::Refusal),
+    /// Measure how a failing cell affects another cell
+    ///
+    /// The failing cell stops, hangs and returns invalid responses.
+    Sickcell(sickcell::SickCell),
+    /// Measure how a paused or slow node affects clients
+    Graynode(graynode::GrayNode),
+    /// Measure how thousands of slow clients affect other clients
+    Slowclients(slowclients::SlowClients),
+    /// Compare the performance of two S3 services
+    ///
+    /// Runs the same workload on each service alternately, and reports throughput, latency, CPU time and disk flushes.
+    Compare(Box<compare::Compare>),
+    /// Run a closed-loop workload equivalent to MinIO's `warp mixed`
+    Warp(warp::Warp),
+    #[command(flatten)]
+    Certification(bulkhead_loadtest::command::Command),
+    /// Measure the cost of listing a large bucket
+    ///
+    /// Lists with and without a delimiter, and counts the index entries that the cell reads.
+    Listing(listing::Listing),
+    /// Measure performance and memory use as a bucket grows
+    Growth(growth::Growth),
+}
+
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    program::block_on(Box::pin(run_until_signal(Arguments::parse().command)))
+}
+
+async fn run_until_signal(command: Command) -> anyhow::Result<()> {
+    // `certify` handles an interrupt itself, because it first cleans up the cell.
+    if matches!(command, Command::Certification(_)) {
+        return execute(command).await;
+    }
+
+    let mut terminated = signal(SignalKind::terminate())?;
+    // Dropping the scenario stops the processes that it started, and unmounts its volumes.
+    tokio::select! {
+        result = execute(command) => result,
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+        _ = terminated.recv() => anyhow::bail!("terminated"),
+    }
+}
+
+async fn execute(command: Command) -> anyhow::Result<()> {
+    match command {
+        Command::Bench(bench) => bench::run(&bench).await,
+        Command::Chaos(options) => chaos::run(&options).await,
+        Command::Runbooks(options) => runbooks::run(&options).await,
+        Command::Crash(options) => crash::run(&options).await,
+        Command::Partition(options) => partition::run(&options).await,
+        Command::Powercut(options) => powercut::run(&options).await,
+        Command::Corrupt(options) => corrupt::run(&options).await,
+        Command::Wipe(options) => wipe::run(&options).await,
+        Command::Disks(options) => disks::run(&options).await,
+        Command::Coding(options) => coding::run(&options).await,
+        Command::Moves(options) => moves::run(&options).await,
+        Command::Events(options) => events::faults::run(&options).await,
+        Command::EventsConsumer(options) => events::consumer::run(&options).await,
+        Command::EventsBench(options) => events::bench::run(&options).await,
+        Command::Fill(options) => fill::run(&options).await,
+        Command::Rewind(options) => rewind::run(&options).await,
+        Command::Reclaim(options) => reclaim::run(&options).await,
+        Command::Racers(racers) => racers::run(&racers).await,
+        Command::Bigobject(big) => bigobject::run(&big).await,
+        Command::Load(load) => load::run(&load).await,
+        Command::Null(null) => null::run(&null).await,
+        Command::Neighbours(neighbours) => neighbours::run(&neighbours).await,
+        Command::Overload(overload) => overload::run(&overload).await,
+        Command::Refusal(refusal) => refusal::run(&refusal).await,
+        Command::Sickcell(sick) => sickcell::run(&sick).await,
+        Command::Graynode(gray) => graynode::run(&gray).await,
+        Command::Slowclients(slow) => slowclients::run(&slow).await,
+        Command::Compare(compare) => compare::run(&compare).await,
+        Command::Warp(warp) => warp::run(&warp).await,
+        Command::Certification(command) => command.run().await,
+        Command::Listing(listing) => listing::run(&listing).await,
+        Command::Growth(growth) => growth::run(&growth).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn no_command_has_two_arguments_of_one_name() {
+        Arguments::command().debug_assert();
+    }
+}

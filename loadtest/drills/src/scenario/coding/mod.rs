@@ -1,0 +1,158 @@
+//! `coding`: compares an erasure-coded cell with a replicated one, and measures the cost of coding.
+
+mod cost;
+mod space;
+
+use super::targets::Targets;
+use crate::{
+    faults::{ClusterOptions, PrivateCluster},
+    limits::BRISK_GRACE_SECONDS,
+};
+use anyhow::Context as _;
+use bulkhead_loadtest::{
+    certify::{CellUnderTest, LargeObjects, Node, SLOW_DOWN},
+    compare::Ratio,
+    fleet::binaries,
+    report::size,
+};
+use bulkhead_model::{
+    Blueprint,
+    api::faults::Fault,
+    blueprint::{Redundancy, hardware::Disks},
+    erasure::Erasure,
+};
+use clap::Args;
+use futures::future::try_join_all;
+use std::time::Duration;
+
+const MIB: u64 = 1 << 20;
+const OBJECT_BYTES: u64 = 8 * MIB;
+/// Small, so that even a short run fills several extents on each disk.
+const EXTENT_BYTES: u64 = 16 * MIB;
+const MARK_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
+/// The lowest GET rates of coded data, relative to a healthy replicated cell.
+const HEALTHY_RATIO_MIN: f64 = 0.9;
+const DEGRADED_RATIO_MIN: f64 = 0.6;
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Number of 8 MiB objects in each cell
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=512))]
+    objects: u64,
+    /// Chunk size in KiB
+    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(64..=8192))]
+    chunk_kib: u32,
+    /// Nodes in each AZ. With one, every read of the replicated cell is local
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
+    nodes_per_az: u8,
+    /// Number of concurrent GETs
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
+    clients: u16,
+    /// Number of GET measurements of each cell, for each comparison
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Seconds for each measurement
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
+    seconds: u64,
+}
+
+/// A private cell whose nodes have three disks each, and its objects.
+struct FilledCell {
+    subject: CellUnderTest,
+    objects: LargeObjects,
+    cluster: PrivateCluster,
+}
+
+impl FilledCell {
+    async fn start(options: &Options, erasure: Option<Erasure>) -> anyhow::Result<Self> {
+        let declare = |blueprint: &mut Blueprint| {
+            blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
+            blueprint.topology.nodes_per_az = options.nodes_per_az.into();
+            blueprint.sizes.chunk_bytes = options.chunk_kib << 10;
+            blueprint.sizes.extent_bytes = EXTENT_BYTES.max(4 * u64::from(blueprint.sizes.chunk_bytes));
+            blueprint.background.grace_seconds = BRISK_GRACE_SECONDS;
+            if let Some(erasure) = erasure {
+                blueprint.redundancy = Redundancy::Erasure(erasure);
+            }
+        };
+        let cluster = PrivateCluster::up_with(&binaries()?, ClusterOptions::default(), declare).await?;
+        let subject = CellUnderTest::local(cluster.fleet().cluster(), &"c1".parse()?).await?;
+        subject.mark(MARK_DURATION).await?;
+        let objects = LargeObjects::write(&subject, options.objects, OBJECT_BYTES).await?;
+        subject.wait_until_whole().await?;
+        Ok(Self { subject, objects, cluster })
+    }
+
+    /// The GET rate through `nodes`, in MiB/s.
+    async fn read_rate(&self, nodes: &[Node], options: &Options) -> anyhow::Result<f64> {
+        let reads = self.objects.saturate(nodes, options.clients.into(), Duration::from_secs(options.seconds)).await;
+        for (error, count) in &reads.errors {
+            anyhow::ensure!(error == SLOW_DOWN, "{count} reads failed: {error}");
+            println!("       {count} times {error}");
+        }
+        Ok(reads.bytes as f64 / MIB as f64 / reads.seconds)
+    }
+}
+
+/// Runs the benchmark on private clusters.
+///
+/// # Errors
+/// When a target is missed, or a read fails or returns wrong data.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    tokio::select! {
+        measured = measure(options) => measured,
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+    }
+}
+
+async fn measure(options: &Options) -> anyhow::Result<()> {
+    let (erasure, mut targets) = (Erasure::default(), Targets::default());
+    let (total, chunk) = (size(options.objects * OBJECT_BYTES), size(u64::from(options.chunk_kib) << 10));
+    let nodes = 3 * options.nodes_per_az;
+    println!("{} on {nodes} nodes with three disks each; {total} in chunks of {chunk}", erasure.scheme);
+    let coded = FilledCell::start(options, Some(erasure)).await?;
+    cost::cpu_time(&coded, &mut targets).await?;
+    space::measure(&coded, &mut targets).await?;
+
+    let (subject, replicated) = (&coded.subject, FilledCell::start(options, None).await?);
+    let (lost, remaining) = subject.split_off_az().await?;
+    let mut compare = async |name: &str, nodes: &[Node], least: f64| {
+        let Ratio { ratio, low, high, .. } = alternate(&coded, nodes, &replicated, options).await?;
+        let result = format!("{name}: {ratio:.2} times the replicated rate ({low:.2} to {high:.2}; target {least})");
+        targets.check(ratio >= least, result);
+        anyhow::Ok(())
+    };
+    compare("GET", &subject.nodes, HEALTHY_RATIO_MIN).await?;
+    try_join_all(lost.iter().map(|node| subject.fault(node, &Fault::Kill))).await?;
+    compare("GET with an AZ down", &remaining, DEGRADED_RATIO_MIN).await?;
+    try_join_all(lost.iter().map(|node| subject.rejoin(node))).await?;
+    drop(replicated);
+
+    subject.wait_until_whole().await?;
+    cost::tenant_latency(subject, options, &mut targets).await?;
+    targets.finish("coding")
+}
+
+/// Reads the coded cell through `nodes`, and the whole replicated cell, in the order A B B A.
+async fn alternate(
+    coded: &FilledCell,
+    nodes: &[Node],
+    replicated: &FilledCell,
+    options: &Options,
+) -> anyhow::Result<Ratio> {
+    let sides = [(coded, nodes), (replicated, replicated.subject.nodes.as_slice())];
+    for (cell, nodes) in sides {
+        cell.objects.verify(nodes).await?;
+    }
+    let mut pairs = Vec::new();
+    for order in [[0_usize, 1], [1, 0]].into_iter().cycle().take(options.rounds as usize) {
+        let mut rates = [0.0; 2];
+        for side in order {
+            let (cell, nodes) = sides[side];
+            rates[side] = cell.read_rate(nodes, options).await?;
+        }
+        println!("       coded {:.0} MiB/s, replicated {:.0} MiB/s", rates[0], rates[1]);
+        pairs.push((rates[0], rates[1]));
+    }
+    Ratio::of(&pairs).context("no read finished during a measurement; increase --seconds")
+}

@@ -1,0 +1,144 @@
+//! `compare`: runs the same work on two S3 services alternately (A B B A) and reports the ratio with its confidence interval.
+
+mod side;
+mod table;
+
+use anyhow::Context as _;
+use bulkhead_loadtest::{
+    compare::{self, Axes, Operation, Windows},
+    report::parse_size,
+};
+use clap::Args;
+use side::SideOptions;
+use std::{path::PathBuf, time::Duration};
+
+#[derive(Debug, Args)]
+pub struct Compare {
+    /// http://HOST:PORT of side A, or the data directory of a fleet on this machine
+    #[arg(long)]
+    a: String,
+    /// http://HOST:PORT of side B, or the data directory of a fleet on this machine
+    #[arg(long)]
+    b: String,
+    #[arg(long, default_value = "A")]
+    a_name: String,
+    #[arg(long, default_value = "B")]
+    b_name: String,
+    #[arg(long, env = "COMPARE_A_ACCESS_KEY_ID")]
+    a_access_key_id: Option<String>,
+    #[arg(long, env = "COMPARE_A_SECRET_ACCESS_KEY", hide_env_values = true)]
+    a_secret_access_key: Option<String>,
+    #[arg(long, env = "COMPARE_A_REGION")]
+    a_region: Option<String>,
+    #[arg(long, env = "COMPARE_B_ACCESS_KEY_ID")]
+    b_access_key_id: Option<String>,
+    #[arg(long, env = "COMPARE_B_SECRET_ACCESS_KEY", hide_env_values = true)]
+    b_secret_access_key: Option<String>,
+    #[arg(long, env = "COMPARE_B_REGION")]
+    b_region: Option<String>,
+    /// Process IDs of side A's local servers, used to measure CPU time [default: the fleet's processes]
+    #[arg(long, value_delimiter = ',')]
+    a_pids: Vec<u32>,
+    /// Process IDs of side B's local servers, used to measure CPU time [default: the fleet's processes]
+    #[arg(long, value_delimiter = ',')]
+    b_pids: Vec<u32>,
+    /// Data directory of side A, used to count disk flushes
+    #[arg(long)]
+    a_data: Option<PathBuf>,
+    /// Data directory of side B, used to count disk flushes
+    #[arg(long)]
+    b_data: Option<PathBuf>,
+    /// Operations to measure
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,head,mixed,list,prefixes,delete")]
+    operations: Vec<Operation>,
+    /// Object sizes
+    #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,64KiB,1MiB,16MiB")]
+    sizes: Vec<u64>,
+    /// Client counts to test
+    #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
+    clients: Vec<usize>,
+    /// Number of keys in the listed buckets; each is filled once
+    #[arg(long, value_delimiter = ',', default_value = "10000,100000")]
+    list_keys: Vec<u64>,
+    /// Object size for the mixed workload
+    #[arg(long, value_parser = parse_size, default_value = "64KiB")]
+    mixed_size: u64,
+    /// Keys deleted per window
+    #[arg(long, default_value_t = 1_000)]
+    delete_keys: u64,
+    /// Seconds per measurement window; ramp-up adds another 25%
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+    /// Number of rounds; each measures the sides in the order A, B, B, A
+    #[arg(long, default_value_t = 2)]
+    rounds: u32,
+    /// Pause between windows in milliseconds, so that background work of one side does not slow the other
+    #[arg(long, default_value_t = 300)]
+    pause_ms: u64,
+    /// Also write all results to this file, as JSON
+    #[arg(long)]
+    json: Option<PathBuf>,
+}
+
+/// Runs the comparison and prints its table.
+///
+/// # Errors
+/// When a side cannot be used, or returned wrong bytes. Other errors of requests are counted.
+pub async fn run(compare: &Compare) -> anyhow::Result<()> {
+    anyhow::ensure!(compare.seconds > 0.0 && compare.seconds <= 600.0, "--seconds must be above 0 and at most 600");
+    anyhow::ensure!((1..=100).contains(&compare.rounds), "--rounds must be 1 to 100");
+    let [a, b] = [side::open(compare.said_a(), 'A').await?, side::open(compare.said_b(), 'B').await?];
+    let windows = Windows {
+        lasts: Duration::from_secs_f64(compare.seconds),
+        rounds: compare.rounds,
+        pause: Duration::from_millis(compare.pause_ms),
+        delete_keys: compare.delete_keys,
+    };
+    let axes = Axes {
+        operations: compare.operations.clone(),
+        sizes: compare.sizes.clone(),
+        clients: compare.clients.clone(),
+        list_keys: compare.list_keys.clone(),
+        mixed_bytes: compare.mixed_size,
+    };
+    println!("{}", table::head(&a.name, &b.name));
+    let mut found = Vec::new();
+    for case in axes.cases() {
+        let compared = compare::compare(case, [&a, &b], windows).await.with_context(|| case.to_string())?;
+        println!("{}", table::line(&compared));
+        found.push(compared);
+        // Written after each case, so that an interrupted run keeps its results.
+        if let Some(path) = &compare.json {
+            let text = serde_json::to_vec_pretty(&found)?;
+            std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))?;
+        }
+    }
+    println!("{}", table::foot());
+    table::complain(&found)
+}
+
+impl Compare {
+    fn said_a(&self) -> SideOptions {
+        SideOptions {
+            at: self.a.clone(),
+            name: Some(self.a_name.clone()),
+            access_key_id: self.a_access_key_id.clone(),
+            secret_access_key: self.a_secret_access_key.clone(),
+            region: self.a_region.clone(),
+            pids: self.a_pids.clone(),
+            data: self.a_data.clone(),
+        }
+    }
+
+    fn said_b(&self) -> SideOptions {
+        SideOptions {
+            at: self.b.clone(),
+            name: Some(self.b_name.clone()),
+            access_key_id: self.b_access_key_id.clone(),
+            secret_access_key: self.b_secret_access_key.clone(),
+            region: self.b_region.clone(),
+            pids: self.b_pids.clone(),
+            data: self.b_data.clone(),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The consumer processes of `events`. A consumer prints each event before it deletes the message, so killing it may repeat an event but cannot lose one.
+
+use super::{connect, ledger::Ledger, retry, uploads_in};
+use crate::{
+    limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_SECONDS},
+    settings::Service,
+};
+use anyhow::{Context as _, ensure};
+use bulkhead_loadtest::{
+    client::{Session, Target},
+    driver::join_tasks,
+    limits::LONG_POLL_SECONDS,
+};
+use clap::Args;
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use rustix::process::Signal;
+use std::{io::Write as _, os::unix::process::ExitStatusExt as _, process::Stdio, sync::Arc};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::{Child, Command},
+    task::JoinSet,
+};
+
+#[derive(Debug, Args)]
+pub struct Options {
+    #[command(flatten)]
+    service: Service,
+    /// URL of the queue
+    #[arg(long)]
+    queue: String,
+    /// Never delete a message
+    #[arg(long)]
+    keep: bool,
+}
+
+/// Consumes events until the process is killed.
+///
+/// # Errors
+/// When a request is rejected or keeps failing, a message is not an event, or standard output is closed.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
+    try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(connect(&site.target), options))).await.map(drop)
+}
+
+async fn consume(mut session: Session, Options { queue, keep, .. }: &Options) -> anyhow::Result<()> {
+    loop {
+        let receive = async || session.receive_messages(queue, LONG_POLL_SECONDS, CONSUMER_VISIBILITY_SECONDS).await;
+        let messages = retry("receiving messages", receive).await?;
+        let lines: Vec<_> = uploads_in(&messages)?.iter().map(|(key, etag)| format!("{key} {etag}\n")).collect();
+        // One short write to a pipe is atomic, so SIGKILL cannot truncate a line.
+        std::io::stdout().write_all(lines.concat().as_bytes())?;
+        if !keep && !messages.is_empty() {
+            // A receipt can expire during a fault. The message is then received and deleted again.
+            retry("deleting messages", async || session.delete_messages(queue, &messages).await).await?;
+        }
+    }
+}
+
+/// Running consumer processes. Dropping the value kills them.
+#[derive(Default)]
+pub(super) struct Consumers {
+    children: Vec<Child>,
+    readers: JoinSet<anyhow::Result<()>>,
+}
+
+impl Consumers {
+    /// Starts a consumer with the arguments of [`Options`], and records its events in `ledger`.
+    pub fn start(&mut self, target: &Target, arguments: &[&str], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<()> {
+        let credentials = target.credentials();
+        let mut child = Command::new(std::env::current_exe()?)
+            .args(["events-consumer", "--endpoint", &target.endpoint(), "--region", &credentials.region])
+            .args(arguments)
+            .env("AWS_ACCESS_KEY_ID", &credentials.access_key_id)
+            .env("AWS_SECRET_ACCESS_KEY", &credentials.secret_access_key)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .context("starting a consumer")?;
+        let mut lines = BufReader::new(child.stdout.take().context("the consumer has no output")?).lines();
+        self.children.push(child);
+        self.readers.spawn(async move {
+            while let Some(line) = lines.next_line().await? {
+                let (key, etag) = line.split_once(' ').with_context(|| format!("a consumer printed {line:?}"))?;
+                ledger.lock().record_event((key.to_owned(), etag.to_owned()));
+            }
+            Ok(())
+        });
+        Ok(())
+    }
+
+    /// Kills all consumers with SIGKILL, and reads the rest of their output. Fails if one had already exited.
+    pub async fn kill(&mut self) -> anyhow::Result<()> {
+        for mut child in self.children.drain(..) {
+            child.start_kill()?;
+            let status = child.wait().await?;
+            ensure!(
+                status.signal() == Some(Signal::KILL.as_raw()),
+                "a consumer exited before it was killed ({status})"
+            );
+        }
+        join_tasks(std::mem::take(&mut self.readers)).await.map(drop)
+    }
+}

@@ -1,0 +1,205 @@
+//! Endpoint and account of the service under test: from options, the environment, or the file that `bulkhead dev up` writes; or a cluster
+//! that is started for the run.
+
+use crate::faults::{ClusterOptions, PrivateCluster};
+use anyhow::Context;
+use bulkhead_loadtest::{
+    client::{Credentials, Target},
+    clock,
+    fleet::{Cluster, binaries},
+};
+use bulkhead_model::{AccountId, CellId};
+use clap::Args;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Options that select the S3 endpoint, the account and the local cluster.
+#[derive(Debug, Clone, Args)]
+pub struct Service {
+    /// The router's endpoint, for example http://127.0.0.1:9000 [default: from DATA/dev.env]
+    #[arg(long, env = "AWS_ENDPOINT_URL")]
+    endpoint: Option<String>,
+    #[arg(long, env = "AWS_ACCESS_KEY_ID")]
+    access_key_id: Option<String>,
+    #[arg(long, env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
+    secret_access_key: Option<String>,
+    #[arg(long, env = "AWS_REGION")]
+    region: Option<String>,
+    /// Data directory of the local fleet
+    #[arg(long, env = "BULKHEAD_DATA", default_value = ".bulkhead")]
+    data: PathBuf,
+    /// Start a temporary fleet for this run, ignoring the other connection options
+    #[arg(long)]
+    private_cluster: bool,
+}
+
+/// The service under test.
+#[derive(Debug)]
+pub struct Site {
+    /// The router, with the account's credentials.
+    pub target: Arc<Target>,
+    /// The local cluster. It has no processes if the service runs elsewhere.
+    pub cluster: Cluster,
+    /// Stopped when dropped.
+    private: Option<PrivateCluster>,
+}
+
+/// An account created for a run.
+#[derive(Debug)]
+pub struct NewAccount {
+    pub id: AccountId,
+    /// The router, with this account's credentials.
+    pub target: Arc<Target>,
+    /// The cell in which it was placed.
+    pub cell: CellId,
+}
+
+impl Service {
+    /// Finds the service, or starts a private cluster.
+    ///
+    /// # Errors
+    /// Names a missing setting and the places where it is looked for.
+    pub async fn open(&self) -> anyhow::Result<Site> {
+        self.open_with(ClusterOptions::default()).await
+    }
+
+    /// As [`Self::open`]. A private cluster gets the given properties.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_with(&self, ground: ClusterOptions) -> anyhow::Result<Site> {
+        let binaries = binaries()?;
+        if self.private_cluster {
+            return Site::of(PrivateCluster::up_on(&binaries, ground).await?);
+        }
+        let settings = Settings { given: self.given(), file: self.data.join("dev.env") };
+        let cluster = Cluster::new(binaries.join("bulkhead"), self.data.clone());
+        Ok(Site { target: settings.target()?, cluster, private: None })
+    }
+
+    /// Starts a private cluster with the given properties.
+    ///
+    /// # Errors
+    /// Without `--private-cluster`, or when the cluster does not start.
+    pub async fn open_on(&self, ground: ClusterOptions) -> anyhow::Result<Site> {
+        anyhow::ensure!(self.private_cluster, "this test needs its own cluster: add --private-cluster");
+        Site::of(PrivateCluster::up_on(&binaries()?, ground).await?)
+    }
+
+    fn given(&self) -> BTreeMap<String, String> {
+        let options = [
+            ("AWS_ENDPOINT_URL", &self.endpoint),
+            ("AWS_ACCESS_KEY_ID", &self.access_key_id),
+            ("AWS_SECRET_ACCESS_KEY", &self.secret_access_key),
+            ("AWS_REGION", &self.region),
+        ];
+        let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
+        given.collect()
+    }
+}
+
+impl Site {
+    /// The site of a private cluster, with its first account.
+    ///
+    /// # Errors
+    /// When its settings cannot be read.
+    pub fn of(private: PrivateCluster) -> anyhow::Result<Self> {
+        let settings = Settings { given: BTreeMap::new(), file: private.fleet().data().join("dev.env") };
+        Ok(Self { target: settings.target()?, cluster: private.fleet().cluster().clone(), private: Some(private) })
+    }
+
+    /// Creates an account. Returns its credentials at the same endpoint, and its cell.
+    ///
+    /// # Errors
+    /// When there is no local cluster with a control plane.
+    pub async fn new_account(&self, name: &str) -> anyhow::Result<(Arc<Target>, CellId)> {
+        let NewAccount { target, cell, .. } = self.account(name).await?;
+        Ok((target, cell))
+    }
+
+    /// As [`Self::new_account`], with the account's id.
+    ///
+    /// # Errors
+    /// As [`Self::new_account`].
+    pub async fn account(&self, name: &str) -> anyhow::Result<NewAccount> {
+        let account = self.cluster.create_account(&format!("{name}-{}", clock::stamp())).await?;
+        let credentials = Credentials {
+            access_key_id: account.access_key_id.to_string(),
+            secret_access_key: account.secret_access_key,
+            region: self.target.credentials().region.clone(),
+        };
+        let target = Arc::new(self.target.signed_by(credentials));
+        Ok(NewAccount { id: account.account_id, target, cell: account.cell })
+    }
+
+    /// The private cluster, if the site has one.
+    pub fn private(&mut self) -> Option<&mut PrivateCluster> {
+        self.private.as_mut()
+    }
+
+    /// The last lines of all logs of a private cluster, for failure reports.
+    pub fn logs(&self) -> String {
+        self.private.as_ref().map(|private| private.fleet().logs()).unwrap_or_default()
+    }
+}
+
+/// The account in a file like `dev.env`.
+///
+/// # Errors
+/// When a setting is missing.
+pub fn dev_env(file: &Path) -> anyhow::Result<Arc<Target>> {
+    Settings { given: BTreeMap::new(), file: file.to_owned() }.target()
+}
+
+/// Settings from the command line, with a file for the missing ones.
+struct Settings {
+    given: BTreeMap<String, String>,
+    file: PathBuf,
+}
+
+impl Settings {
+    fn target(&self) -> anyhow::Result<Arc<Target>> {
+        let saved = read_assignments(&self.file);
+        let setting = |name: &str| {
+            let value = self.given.get(name).or_else(|| saved.get(name)).cloned();
+            let file = self.file.display();
+            value.with_context(|| format!("{name} is neither given nor in {file}; start a cluster with `make up`"))
+        };
+        let credentials = Credentials {
+            access_key_id: setting("AWS_ACCESS_KEY_ID")?,
+            secret_access_key: setting("AWS_SECRET_ACCESS_KEY")?,
+            region: setting("AWS_REGION").unwrap_or_else(|_| "us-east-1".to_owned()),
+        };
+        Ok(Arc::new(Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
+    }
+}
+
+/// Reads shell assignments: `NAME=value` or `export NAME=value`, with or without quotes. A missing file counts as empty.
+fn read_assignments(file: &Path) -> BTreeMap<String, String> {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    bulkhead_model::text::without_bom(&text).lines().filter_map(parse_assignment).collect()
+}
+
+fn parse_assignment(line: &str) -> Option<(String, String)> {
+    let line = line.trim();
+    let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
+    let value = value.trim_matches(['"', '\'']);
+    (!name.starts_with('#')).then(|| (name.to_owned(), value.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_assignments_are_read_with_and_without_export_and_quotes() {
+        let read = |line| parse_assignment(line).map(|(name, value)| format!("{name}:{value}"));
+        assert_eq!(read("export A=b").as_deref(), Some("A:b"));
+        assert_eq!(read("A='http://x:1/?a=b'").as_deref(), Some("A:http://x:1/?a=b"));
+        assert_eq!(read("# A=b"), None);
+        assert_eq!(read(""), None);
+    }
+}

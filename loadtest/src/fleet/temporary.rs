@@ -1,0 +1,197 @@
+//! A fleet for one run, started on free ports, and stopped and deleted at the end.
+
+use super::cluster::Cluster;
+use crate::{
+    limits::{CLUSTER_PORTS, EXTENT_BYTES, PORT_TRIES, UP_TIMEOUT},
+    machine,
+};
+use anyhow::Context;
+use bulkhead_model::Blueprint;
+use std::{
+    net::{Ipv4Addr, TcpListener},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Arc,
+};
+use tempfile::TempDir;
+
+/// The range of ports for clusters. It is below the kernel's range for outgoing connections, and below the ports of the test that stamps cells.
+const PORTS_FROM: u16 = 20_000;
+const PORTS_TO: u16 = 26_000;
+
+/// A running fleet. Dropping it stops its processes, and deletes its directory unless that has another owner.
+#[derive(Debug)]
+pub struct TemporaryFleet {
+    cluster: Cluster,
+    program: PathBuf,
+    directory: Arc<TempDir>,
+    ports: PortRange,
+}
+
+impl TemporaryFleet {
+    /// The `dev` blueprint, with smaller extents.
+    ///
+    /// # Errors
+    /// When the built-in blueprint is invalid.
+    pub fn blueprint() -> anyhow::Result<Blueprint> {
+        let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
+        blueprint.sizes.extent_bytes = EXTENT_BYTES;
+        Ok(blueprint)
+    }
+
+    /// Creates a data directory on the same disk as the programs in `binaries`. The system's temporary directory may be
+    /// in memory, where an fsync costs nothing.
+    ///
+    /// # Errors
+    /// When a program is missing, or less than `needed_bytes` are free.
+    pub fn create_directory(binaries: &Path, needed_bytes: u64) -> anyhow::Result<Arc<TempDir>> {
+        for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"] {
+            let file = binaries.join(name);
+            anyhow::ensure!(file.exists(), "{} is missing: `cargo build --workspace --bins`", file.display());
+        }
+
+        let parent = binaries.parent().unwrap_or(binaries).join("tmp");
+        std::fs::create_dir_all(&parent).with_context(|| format!("creating {}", parent.display()))?;
+        check_free_space(&parent, needed_bytes)?;
+        Ok(Arc::new(tempfile::Builder::new().prefix("cluster-").tempdir_in(&parent)?))
+    }
+
+    /// Starts an uncertified fleet in `directory`. `arguments` are added to `bulkhead dev up`.
+    ///
+    /// # Errors
+    /// When the fleet does not start. The error includes its logs.
+    pub async fn start(
+        binaries: &Path,
+        directory: Arc<TempDir>,
+        blueprint: &Blueprint,
+        arguments: &[String],
+    ) -> anyhow::Result<Self> {
+        let blueprints = directory.path().join("blueprints");
+        std::fs::create_dir_all(&blueprints)?;
+        std::fs::write(blueprints.join("dev.toml"), toml::to_string(blueprint)?)?;
+
+        let program = binaries.join("bulkhead");
+        let cluster = Cluster::new(program.clone(), directory.path().to_owned());
+        // Created before the start, so that dropping it cleans up after a failed start too.
+        let fleet = Self { cluster, program, directory, ports: PortRange::take()? };
+
+        let up = tokio::process::Command::new(&fleet.program)
+            .args(["dev", "up", "--uncertified", "--floor", "0", "--port", &fleet.ports.first.to_string(), "--data"])
+            .arg(fleet.data())
+            .arg("--blueprints")
+            .arg(blueprints)
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output();
+        let output = tokio::time::timeout(UP_TIMEOUT, up).await.context("`bulkhead dev up` took too long")??;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", stderr.trim(), fleet.logs());
+        Ok(fleet)
+    }
+
+    /// Controls the processes of the cluster.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The data directory, which has `dev.env`.
+    pub fn data(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// The last lines of each log, for failure reports.
+    pub fn logs(&self) -> String {
+        const LINES: usize = 15;
+        let mut text = String::new();
+        for file in log_files(self.data(), 4) {
+            let log = std::fs::read_to_string(&file).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(LINES)..].join("\n");
+            text.push_str(&format!("--- {}\n{last}\n", file.display()));
+        }
+        text
+    }
+}
+
+impl Drop for TemporaryFleet {
+    fn drop(&mut self) {
+        let down = Command::new(&self.program)
+            .args(["dev", "down", "--data"])
+            .arg(self.directory.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .status();
+        if !down.is_ok_and(|status| status.success()) {
+            eprintln!("the cluster in {} could not be stopped", self.directory.path().display());
+        }
+    }
+}
+
+/// The directory with the programs: `BULKHEAD_BIN_DIR`, else the directory of this program.
+///
+/// # Errors
+/// When the path of this program is not known.
+pub fn binaries() -> anyhow::Result<PathBuf> {
+    if let Some(directory) = std::env::var_os("BULKHEAD_BIN_DIR") {
+        return Ok(directory.into());
+    }
+    let own = std::env::current_exe()?;
+    Ok(own.parent().context("this program is in no directory")?.to_owned())
+}
+
+/// Nodes on a full disk refuse writes, which would look like a bug.
+fn check_free_space(directory: &Path, needed: u64) -> anyhow::Result<()> {
+    let free = machine::free_bytes(directory).unwrap_or(needed);
+    let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
+    anyhow::ensure!(
+        free >= needed,
+        "{} has {:.1} GiB free, and a private cluster needs {:.1} GiB: free some, or set BULKHEAD_BIN_DIR to where \
+         there is more",
+        directory.display(),
+        gib(free),
+        gib(needed)
+    );
+    Ok(())
+}
+
+fn log_files(directory: &Path, depth: usize) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
+    let mut files = Vec::new();
+    for path in entries.flatten().map(|entry| entry.path()) {
+        if path.is_dir() && depth > 0 {
+            files.extend(log_files(&path, depth - 1));
+        } else if path.extension().is_some_and(|extension| extension == "log") {
+            files.push(path);
+        }
+    }
+    files.sort();
+    files
+}
+
+/// The ports of a cluster. Others that look for a range pass this one by.
+#[derive(Debug)]
+struct PortRange {
+    first: u16,
+    /// Listens on the last port, which the cluster does not use.
+    _taken: TcpListener,
+}
+
+impl PortRange {
+    /// Takes a free range. Concurrent runs begin their search at different ports.
+    fn take() -> anyhow::Result<Self> {
+        let ranges = (PORTS_TO - PORTS_FROM) / CLUSTER_PORTS;
+        let begin = u16::try_from(std::process::id() % u32::from(ranges)).unwrap_or(0);
+        let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
+        for attempt in 0..PORT_TRIES.min(ranges) {
+            let first = PORTS_FROM + (begin + attempt) % ranges * CLUSTER_PORTS;
+            let last = first + CLUSTER_PORTS - 1;
+            if let Some(taken) = listen(last)
+                && (first..last).all(|port| listen(port).is_some())
+            {
+                return Ok(Self { first, _taken: taken });
+            }
+        }
+        anyhow::bail!("no {CLUSTER_PORTS} free ports in a row between {PORTS_FROM} and {PORTS_TO}")
+    }
+}
