@@ -48,7 +48,13 @@ fn check_endpoint_file(path: &Path) -> anyhow::Result<()> {
 fn start(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     fail_point::arm(config.blueprint.is_dev())?;
+    #[cfg(debug_assertions)]
     bulkhead_service::flaw::arm(config.blueprint.is_dev())?;
+    anyhow::ensure!(
+        cfg!(debug_assertions) || std::env::var_os("BULKHEAD_FLAWS").is_none(),
+        "BULKHEAD_FLAWS is set, but release builds contain no deliberate flaws; unset it, or use a development build"
+    );
+
     let runtime =
         tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
     let end = runtime.block_on(run(config));

@@ -1,10 +1,9 @@
 //! Opens a node's chunk store on the disks that its configuration lists, and those that operators have added.
 
-use crate::{config::Config, node::SimulatedDisks};
+use crate::config::Config;
 use bulkhead_cell_admin::disks::SavedDisks;
-use bulkhead_cell_chunks::{Directories, LocalConfig, LocalStore, OpenError, Opener};
+use bulkhead_cell_chunks::{Directories, LocalConfig, LocalStore, OpenError};
 use bulkhead_service::Env;
-use std::sync::Arc;
 
 fn directories(config: &Config) -> Result<Directories, OpenError> {
     let unreadable = |source| OpenError::Io { what: "listing the disks", source };
@@ -17,12 +16,16 @@ pub(crate) async fn open(config: &Config, local: LocalConfig, env: &Env) -> Resu
     LocalStore::open_directories(local, directories(config)?, env).await
 }
 
+#[cfg(debug_assertions)]
 pub(crate) async fn simulate(
     config: &Config,
     local: LocalConfig,
-    disks: SimulatedDisks,
+    disks: crate::node::SimulatedDisks,
     env: &Env,
 ) -> Result<LocalStore, OpenError> {
+    use bulkhead_cell_chunks::Opener;
+    use std::sync::Arc;
+
     let Some(further) = disks.further else { return LocalStore::open(local, Arc::new(disks.chunks), env).await };
     let directories = directories(config)?;
     let first = directories.first.clone();

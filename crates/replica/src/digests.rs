@@ -29,7 +29,12 @@ pub(crate) fn of_entry(mutations: &[Mutation]) -> u64 {
         digest.update(value.map_or(&[], Vec::as_slice));
         digest.finalize()
     };
-    mutations.iter().map(one).fold(u64::from(bulkhead_service::flaw::diverges()), u64::wrapping_add)
+    let sum = mutations.iter().map(one).fold(0, u64::wrapping_add);
+    #[cfg(debug_assertions)]
+    if bulkhead_service::flaw::diverges() {
+        return sum.wrapping_add(1);
+    }
+    sum
 }
 
 impl Digests {

@@ -1,6 +1,6 @@
 //! Makes a build bad on purpose, so that tests can show that a rollout stops it.
 //!
-//! Like a fail point it is armed by an environment variable, in test processes only.
+//! Like a fail point it is armed by an environment variable, in test processes only. Release builds omit this module.
 
 use crate::{
     build,

@@ -12,6 +12,7 @@ pub mod durable;
 pub mod env;
 pub mod fail_point;
 pub mod faults;
+#[cfg(debug_assertions)]
 pub mod flaw;
 pub mod health;
 pub mod http;

@@ -67,7 +67,7 @@ use bulkhead_moves::{
     limits::MESSAGE_BYTES_MAX,
     ticket::{PublicKey, TicketError},
 };
-use bulkhead_service::{auth::Token, flaw};
+use bulkhead_service::auth::Token;
 use bytes::Bytes;
 use error::MoveError;
 use parking_lot::Mutex;
@@ -137,7 +137,8 @@ impl Moves {
     }
 
     async fn answer(&self, account: AccountId, call: Call) -> Bytes {
-        flaw::travel().await;
+        #[cfg(debug_assertions)]
+        bulkhead_service::flaw::travel().await;
         let format = if call.is_of_moves() { FORMAT_OF_MOVES } else { FORMAT_OF_REPLICAS };
         if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
