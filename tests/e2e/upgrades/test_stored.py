@@ -14,7 +14,6 @@ import time
 from pathlib import Path
 
 import pytest
-
 from support import dedup
 from support.fleet import BLUEPRINT, Account, Fleet, read, wait
 from support.tools import SCRIPTS
