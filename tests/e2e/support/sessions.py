@@ -39,9 +39,9 @@ def client(account, keys, service="s3"):
     return connect(account.fleet.s3_url, keys, service)
 
 
-def tenant(fleet, name, *options):
+def tenant(fleet, name):
     """Creates an account with clients for IAM and STS, and a versioned bucket of its name."""
-    account = fleet.account(name, *options)
+    account = fleet.account(name)
     account.iam = account.client("iam")
     account.sts = account.client("sts")
     account.bucket(name, versions=True)
@@ -49,8 +49,14 @@ def tenant(fleet, name, *options):
 
 
 def tenants(fleet):
-    """Creates the tenants `near` and `far` in different cells."""
-    return [tenant(fleet, name, "--apart", "pair") for name in ("near", "far")]
+    """Creates the tenants `near` and `far` in different cells. Either may later move to the other's cell."""
+    near = tenant(fleet, "near")
+    cell = near.cell()
+
+    fleet.run("cell", "close", cell)
+    far = tenant(fleet, "far")
+    fleet.run("cell", "open", cell)
+    return near, far
 
 
 def role(account, *statements, **trust):
