@@ -19,6 +19,7 @@ use bulkhead_cell_chunks::{
     ChunkStore, LocalConfig, Topology,
     peer::{self, PeerClient},
 };
+#[cfg(debug_assertions)]
 use bulkhead_cell_chunks::{Opener, disk::FaultyDisk};
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
 use bulkhead_cell_jobs::{
@@ -32,7 +33,6 @@ use bulkhead_model::{
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
-#[cfg(debug_assertions)]
 #[cfg(debug_assertions)]
 use bulkhead_replica::{Machine, MemoryDisk};
 use bulkhead_replica::{Replica, ReplicaConfig};

@@ -1,8 +1,8 @@
 //! The database that holds a state: RocksDB, or memory in a simulation.
 
 use super::{AppliedState, database::Rocks};
-use super::{View, memory::MemoryDatabase};
 #[cfg(debug_assertions)]
+use super::{View, memory::MemoryDatabase};
 #[cfg(debug_assertions)]
 use crate::machine::Mutation;
 use crate::{
