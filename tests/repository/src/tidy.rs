@@ -14,7 +14,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
 
 /// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
-const CRATES: [(&str, &[&str]); 29] = [
+const CRATES: [(&str, &[&str]); 31] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -39,13 +39,16 @@ const CRATES: [(&str, &[&str]); 29] = [
     ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
     ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
     ("cell", &[SHARED, CELL, "router"]),
-    ("control-plane", &["fuzzing model service replica moves s3-client oidc"]),
-    ("control-plane/cli", &["fuzzing model service replica moves control-plane archive oidc"]),
-    ("loadtest", &["model"]),
+    // Only for operators, so that a change to their API recompiles neither the router nor the cell.
+    ("control-plane/api", &["model"]),
+    ("control-plane", &["api fuzzing model service replica moves s3-client oidc"]),
+    ("control-plane/cli", &["api fuzzing model service replica moves control-plane archive oidc"]),
+    ("loadtest", &["api model"]),
+    ("loadtest/drills", &["api model loadtest"]),
     // Only chooses which of them to be.
-    ("bulkhead", &["service router dns cell cell-index control-plane cli loadtest"]),
+    ("bulkhead", &["service console router dns cell cell-index control-plane cli loadtest drills"]),
     // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    ("tests/simulation", &[SHARED, CELL, "pieces cell router control-plane cli loadtest"]),
+    ("tests/simulation", &[SHARED, CELL, "api pieces cell router control-plane cli loadtest"]),
 ];
 const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
 
@@ -55,6 +58,9 @@ const ROLES: [&[&str]; 5] =
 
 /// Names that only `crates/replica` may use.
 const REPLICA_ONLY: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
+
+/// Parts of the paths that only the executable may embed.
+const EMBEDDED: [&str; 2] = ["/web/", "runbooks.md"];
 
 struct Source {
     /// Relative to the workspace root, with `/`.
@@ -284,6 +290,17 @@ fn the_files_of_a_subject_import_only_lower_roles() {
         }
     }
     assert_none("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &broken);
+}
+
+#[test]
+fn only_the_executable_embeds_the_console_and_the_runbooks() {
+    let embeds = |line: &str| line.contains("include_") && EMBEDDED.iter().any(|path| line.contains(path));
+    let mut broken: Vec<_> = sources().iter().flat_map(|source| source.code_lines(embeds)).collect();
+
+    let build_scripts = CRATES.iter().map(|(dir, _)| format!("{dir}/build.rs"));
+    broken.extend(build_scripts.filter(|script| script != "bulkhead/build.rs" && root().join(script).exists()));
+
+    assert_none("embed these files in bulkhead/build.rs, so that editing them recompiles no library", &broken);
 }
 
 #[test]
