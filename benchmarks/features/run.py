@@ -13,7 +13,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
 import archives
 import buckets
 import inputs
-from support.fleet import Fleet
+from support.fleet import DEV_TIMERS, Fleet
 
 PARTS = {
     "sizes": buckets.sizes,
@@ -41,8 +41,8 @@ def parse():
     parser.add_argument("--subtree", default=".", help="directory of the source tree that `restic` backs up")
     parser.add_argument("--large-mib", type=int, default=20 << 10, help="size of `large-object` and `large-file`")
     parser.add_argument("--files", type=int, default=1_000_000, help="number of files of `many-files`")
-    # A cell's capacity counts logical bytes. Extents are preallocated, so smaller ones save disk space.
-    parser.set_defaults(blueprint={"bytes": 200 << 30, "objects": 10_000_000, "extent_bytes": 256 << 20})
+    # A cell's capacity counts logical bytes.
+    parser.set_defaults(blueprint=DEV_TIMERS | {"bytes": 200 << 30, "objects": 10_000_000, "extent_bytes": 256 << 20})
     options = parser.parse_args()
     if "ordinary" in options.parts and not options.previous:
         parser.error("`ordinary` compares two builds; specify --previous")

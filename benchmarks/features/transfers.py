@@ -14,7 +14,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
 
 from buckets import get, put, request
-from support.fleet import FAR, NEAR, Account, Fleet, wait
+from support.fleet import DEV_TIMERS, FAR, NEAR, Account, Fleet, wait
 from measure import MIB, alternately, compare, run, seconds
 
 # At the declared rates of `dev`, the load would close the cells to new accounts and standbys.
@@ -62,7 +62,7 @@ class Source:
 
 
 def start(fleet):
-    fleet.up(BLUEPRINT)
+    fleet.up(DEV_TIMERS | BLUEPRINT)
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
 
 

@@ -18,12 +18,13 @@ from pathlib import Path
 
 import pytest
 from support.namespaces import isolated
-from support.tools import CLIENTS, REPOSITORY, run_tool
+from support.tools import CLIENTS, REPOSITORY, require, run_tool
 
 DOCS = REPOSITORY / "docs"
 PAGES = sorted([DOCS / "getting-started.md", *DOCS.glob("tenants/*.md"), *DOCS.glob("operators/*.md")])
 COMMAND = re.compile(r"^(?:sudo (?:-u \w+ )?)?(?:bulkhead )?([a-z][a-z-]*(?: [a-z][a-z-]*)?)(?= |$)", re.MULTILINE)
 PIECE = re.compile(r"<!-- (test|file|status|tested by):(.*?)-->|^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
+CLIENT = re.compile(r"^(dig|minio|rclone|restic|terraform) ", re.MULTILINE)
 PRELUDE = r"""
 set -uo pipefail
 exec 2>&1
@@ -97,6 +98,8 @@ def test_guide(page, fleet, scratch):
     steps = list(shell_steps(page))
     if not steps:
         return
+    for program in CLIENT.findall("\n".join(steps)):
+        require(program)
     if not any("bulkhead dev up" in step for step in steps):
         steps.insert(0, START_FLEET)
     if sum(step.count("aws ") for step in steps) > 1:

@@ -18,11 +18,14 @@ import boto3
 import botocore.config
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
+from support.logs import find_logs, last_warnings
 from support.tools import REPOSITORY, run_tool, script
 
 BLUEPRINT = REPOSITORY / "blueprints" / "dev.toml"
 # Small extents, and the shortest intervals that a blueprint allows.
 TEST_BLUEPRINT = {"extent_bytes": 64 << 20, "grace_seconds": 10, "census_seconds": 10}
+# Benchmarks keep the intervals of the blueprint `dev`.
+DEV_TIMERS = {"grace_seconds": 60, "census_seconds": 60}
 # A fleet uses 110 ports. The private clusters of `bulkhead-loadtest` begin at 20,000.
 FIRST_PORTS = range(14_000, 19_800, 111)
 # Only a failing test waits this long.
@@ -240,6 +243,10 @@ class Fleet:
         self.others.append(other)
         other.up({})
         return other
+
+    def logs(self):
+        """The last warnings and errors of each process."""
+        return "\n".join(f"{log}: {line}" for log in find_logs(self.data) for line in last_warnings(log))
 
     def run(self, *words, check=True, env=None):
         """Runs `bulkhead`. Returns the finished process, whose `output` has both of its streams."""

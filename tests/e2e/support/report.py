@@ -1,32 +1,18 @@
 """Saves the logs of failed tests and the durations of all tests, and fails skipped tests in CI."""
 
 import csv
-import fnmatch
 import os
 import re
 import shlex
 import shutil
-from pathlib import Path
 
 import pytest
 from support import shared_fleet
+from support.logs import find_logs, last_warnings
 from support.workspace import TARGET
 
 OUTPUT = TARGET / "e2e"
 OUTPUT_LINES = 30
-WARNING_LINES = 3
-
-
-def find_logs(directory):
-    # Unlike `Path.rglob`, this skips directories that vanish or whose paths are too long.
-    for parent, _, names in os.walk(directory):
-        # RocksDB's write-ahead logs have numbers for names.
-        yield from (Path(parent, name) for name in names if name == "log" or fnmatch.fnmatch(name, "[!0-9]*.log"))
-
-
-def last_warnings(log):
-    lines = log.read_text(errors="replace").splitlines()
-    return [line[:300] for line in lines if re.search("WARN|ERROR|panicked", line)][-WARNING_LINES:]
 
 
 def save_logs(test, report):

@@ -22,7 +22,7 @@ PR_SET_CHILD_SUBREAPER = 36
 
 
 def programs_directory():
-    return Path(os.environ.get("BULKHEAD_BIN_DIR", TARGET / "debug")).resolve()
+    return Path(os.environ.get("BULKHEAD_BIN_DIR", TARGET / "test/debug")).resolve()
 
 
 def run_directory():
