@@ -1,9 +1,10 @@
 //! Opens a node's chunk store on the disks that its configuration lists, and those that operators have added.
 
-use crate::config::Config;
+use crate::{config::Config, node::SimulatedDisks};
 use bulkhead_cell_admin::disks::SavedDisks;
-use bulkhead_cell_chunks::{Directories, LocalConfig, LocalStore, OpenError};
+use bulkhead_cell_chunks::{Directories, LocalConfig, LocalStore, OpenError, Opener};
 use bulkhead_service::Env;
+use std::sync::Arc;
 
 fn directories(config: &Config) -> Result<Directories, OpenError> {
     let unreadable = |source| OpenError::Io { what: "listing the disks", source };
@@ -16,19 +17,15 @@ pub(crate) async fn open(config: &Config, local: LocalConfig, env: &Env) -> Resu
     LocalStore::open_directories(local, directories(config)?, env).await
 }
 
-#[cfg(debug_assertions)]
 pub(crate) async fn simulate(
     config: &Config,
     local: LocalConfig,
-    disks: crate::node::SimulatedDisks,
+    disks: SimulatedDisks,
     env: &Env,
 ) -> Result<LocalStore, OpenError> {
-    use bulkhead_cell_chunks::Opener;
-    use std::sync::Arc;
-
-    let Some(further) = disks.further else { return LocalStore::open(local, Arc::new(disks.chunks), env).await };
+    let Some(further) = disks.further else { return LocalStore::open(local, disks.chunks, env).await };
     let directories = directories(config)?;
     let first = directories.first.clone();
-    let opener: Opener = Arc::new(move |dir| if dir == first { Arc::new(disks.chunks.clone()) } else { further(dir) });
+    let opener: Opener = Arc::new(move |dir| if dir == first { Arc::clone(&disks.chunks) } else { further(dir) });
     LocalStore::open_disks(local, directories, opener, env).await
 }

@@ -16,11 +16,10 @@ use bulkhead_cell_admission::{
     rates::{Limiter, exchange::Lending},
 };
 use bulkhead_cell_chunks::{
-    ChunkStore, LocalConfig, Topology,
+    ChunkStore, LocalConfig, Opener, Topology,
+    disk::Disk,
     peer::{self, PeerClient},
 };
-#[cfg(debug_assertions)]
-use bulkhead_cell_chunks::{Opener, disk::FaultyDisk};
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
 use bulkhead_cell_jobs::{
     Context, Jobs, Runner, coding, figures::Figures, pace::Tenants, purge::Purges, start_room::StartRoom,
@@ -33,9 +32,7 @@ use bulkhead_model::{
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
-#[cfg(debug_assertions)]
-use bulkhead_replica::{Machine, MemoryDisk};
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_replica::{Machine, MemoryDisk, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -73,20 +70,15 @@ pub enum StartError {
 }
 
 /// The disks of a node in a simulation.
-#[cfg(debug_assertions)]
 #[derive(Clone)]
 pub struct SimulatedDisks {
     pub index: MemoryDisk,
-    pub chunks: FaultyDisk,
+    pub chunks: Arc<dyn Disk>,
     /// Provides the configured disks and those added later. Without it, `chunks` is the only disk and is not monitored.
     pub further: Option<Opener>,
     /// Replaces the index's state machine, to imitate an older build.
     pub machine: Option<Arc<dyn Machine>>,
 }
-
-/// Release builds have no simulated disks.
-#[cfg(not(debug_assertions))]
-enum SimulatedDisks {}
 
 /// A running node.
 pub struct Node {
@@ -110,7 +102,6 @@ impl Node {
     }
 
     /// As [`Node::start`], on a [simulated machine](bulkhead_service::simulated).
-    #[cfg(debug_assertions)]
     pub fn simulate(config: Config, env: Env, disks: SimulatedDisks) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::begin(config, env, Metrics::detached(), Some(disks)).boxed()
     }
@@ -291,7 +282,7 @@ pub fn chunk_store(node: NodeId, sizes: &Sizes) -> LocalConfig {
 /// Opens the index and the chunk store, even when the disk is full. Space for the next start is to be reserved once they are open.
 async fn open_stores(
     config: &Config,
-    #[cfg_attr(not(debug_assertions), expect(unused_variables))] simulated: Option<SimulatedDisks>,
+    simulated: Option<SimulatedDisks>,
     wire: &Wire,
     env: &Env,
 ) -> Result<(Replica, ChunkStore, Option<StartRoom>), StartError> {
@@ -300,7 +291,6 @@ async fn open_stores(
     let machine = Arc::new(Index::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
     let client = || Client::new(Some(&config.peer_token), wire.client());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
-    #[cfg(debug_assertions)]
     if let Some(disks) = simulated {
         let machine = disks.machine.clone().unwrap_or(machine);
         let replica = Replica::open_simulated(replica, machine, env.clone(), &disks.index, client()).await?;

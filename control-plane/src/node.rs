@@ -41,7 +41,7 @@ use crate::{
     workers::controller::TrackWorkers,
 };
 use bulkhead_model::api::control_plane::Process;
-use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
+use bulkhead_replica::{FormError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     client::{Client, Endpoints},
@@ -76,8 +76,7 @@ pub enum StartError {
 
 /// The disk and the provisioner of a node in a simulation.
 pub struct Simulated {
-    #[cfg(debug_assertions)]
-    pub disk: bulkhead_replica::MemoryDisk,
+    pub disk: MemoryDisk,
     pub nodes: Arc<dyn Nodes>,
     pub programs: Arc<dyn Programs>,
 }
@@ -101,7 +100,6 @@ impl Node {
     }
 
     /// As [`Node::start`], on a [simulated machine](bulkhead_service::simulated).
-    #[cfg(debug_assertions)]
     pub fn simulate(config: Config, env: Env, parts: Simulated) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::begin(config, env, Metrics::detached(), Some(parts)).boxed()
     }
@@ -277,12 +275,7 @@ fn refused(address: SocketAddr) -> impl FnOnce(std::io::Error) -> StartError {
     move |why| StartError::Listen { address, why }
 }
 
-async fn open(
-    config: &Config,
-    #[cfg_attr(not(debug_assertions), expect(unused_variables))] simulated: Option<&Simulated>,
-    wire: &Wire,
-    env: &Env,
-) -> Result<Replica, StartError> {
+async fn open(config: &Config, simulated: Option<&Simulated>, wire: &Wire, env: &Env) -> Result<Replica, StartError> {
     let peer_token = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let replica = ReplicaConfig {
         dir: config.data.join("directory"),
@@ -295,7 +288,6 @@ async fn open(
         peer_token,
         wire: wire.clone(),
     };
-    #[cfg(debug_assertions)]
     if let Some(Simulated { disk, .. }) = simulated {
         let client = Client::new(replica.peer_token.as_ref(), wire.client());
         return Ok(Replica::open_simulated(replica, Arc::new(DirectoryMachine), env.clone(), disk, client).await?);

@@ -2,13 +2,12 @@
 //!
 //! Must not know what is stored.
 
-#[cfg(debug_assertions)]
-use crate::memory::MemoryDisk;
 use crate::{
     limits::{ELECTION_MAX, LEADER_PAUSE, RAFT_ENTRY_BYTES_MAX, SMALL_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
     machine::{Machine, Observer},
     medium::{Backend, Medium},
     membership::{Membership, MembershipError, successors},
+    memory::MemoryDisk,
     network,
     open::{self, Parts},
     propose::{Leader, leader},
@@ -130,7 +129,6 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::open`].
-    #[cfg(debug_assertions)]
     pub fn open_simulated(
         config: ReplicaConfig,
         machine: Arc<dyn Machine>,

@@ -43,9 +43,7 @@ mod watch;
 pub use handle::{FormError, OpenError, ProposeError, ReadError, Replica, ReplicaConfig, Status};
 pub use machine::{Applied, Cursor, Family, Machine, Mutation, Observer, Reader, StoreError};
 pub use membership::MembershipError;
-#[cfg(debug_assertions)]
-pub use memory::MemoryDisk;
-pub use memory::MemoryStore;
+pub use memory::{MemoryDisk, MemoryStore};
 pub use reports::ReportPart;
 pub use resources::Resources;
 pub use slots::Slot;

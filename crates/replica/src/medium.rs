@@ -1,15 +1,12 @@
-//! Storage and network below a replica: files and connections, or simulated ones, which release builds omit.
+//! Storage and network below a replica: files and connections, or simulated ones.
 
-#[cfg(debug_assertions)]
-use crate::memory::{MemoryDisk, MemoryLog};
 use crate::{
     log::LogStore,
+    memory::{MemoryDisk, MemoryLog},
     types::{Entry, LogId, TypeConfig, Vote},
 };
 use bulkhead_service::client::Client;
-use futures::Stream;
-#[cfg(debug_assertions)]
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt};
 use openraft::{
     LogState, OptionalSend,
     storage::{IOFlushed, RaftLogReader, RaftLogStorage},
@@ -21,7 +18,6 @@ use std::{fmt::Debug, io, ops::RangeBounds};
 pub(crate) enum Medium {
     /// RocksDB and `raft-log`.
     Files,
-    #[cfg(debug_assertions)]
     Memory(MemoryDisk),
 }
 
@@ -36,7 +32,6 @@ pub(crate) struct Backend {
 #[derive(Clone)]
 pub(crate) enum Log {
     Files(LogStore),
-    #[cfg(debug_assertions)]
     Memory(MemoryLog),
 }
 
@@ -45,7 +40,6 @@ impl Log {
     pub fn disk_bytes(&self) -> u64 {
         match self {
             Self::Files(log) => log.disk_bytes(),
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.disk_bytes(),
         }
     }
@@ -54,7 +48,6 @@ impl Log {
     pub fn syncs(&self) -> u64 {
         match self {
             Self::Files(log) => log.syncs(),
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.syncs(),
         }
     }
@@ -63,7 +56,6 @@ impl Log {
     pub async fn settle(&self) -> io::Result<()> {
         match self {
             Self::Files(log) => log.settle().await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.settle().await,
         }
     }
@@ -72,7 +64,6 @@ impl Log {
     pub fn appended_bytes(&self) -> u64 {
         match self {
             Self::Files(log) => log.appended_bytes(),
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.appended_bytes(),
         }
     }
@@ -85,7 +76,6 @@ impl RaftLogReader<TypeConfig> for Log {
     {
         match self {
             Self::Files(log) => log.try_get_log_entries(range).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.try_get_log_entries(range).await,
         }
     }
@@ -93,7 +83,6 @@ impl RaftLogReader<TypeConfig> for Log {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         match self {
             Self::Files(log) => log.limited_get_log_entries(start, end).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.limited_get_log_entries(start, end).await,
         }
     }
@@ -103,11 +92,7 @@ impl RaftLogReader<TypeConfig> for Log {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         match self {
-            #[cfg(not(debug_assertions))]
-            Self::Files(log) => log.entries_stream(range).await,
-            #[cfg(debug_assertions)]
             Self::Files(log) => log.entries_stream(range).await.left_stream(),
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.entries_stream(range).await.right_stream(),
         }
     }
@@ -115,7 +100,6 @@ impl RaftLogReader<TypeConfig> for Log {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         match self {
             Self::Files(log) => log.read_vote().await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.read_vote().await,
         }
     }
@@ -127,7 +111,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         match self {
             Self::Files(log) => log.get_log_state().await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.get_log_state().await,
         }
     }
@@ -139,7 +122,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         match self {
             Self::Files(log) => log.save_vote(vote).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.save_vote(vote).await,
         }
     }
@@ -147,7 +129,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         match self {
             Self::Files(log) => log.save_committed(committed).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.save_committed(committed).await,
         }
     }
@@ -155,7 +136,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         match self {
             Self::Files(log) => log.read_committed().await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.read_committed().await,
         }
     }
@@ -167,7 +147,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     {
         match self {
             Self::Files(log) => log.append(entries, callback).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.append(entries, callback).await,
         }
     }
@@ -175,7 +154,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         match self {
             Self::Files(log) => log.truncate_after(last).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.truncate_after(last).await,
         }
     }
@@ -183,7 +161,6 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         match self {
             Self::Files(log) => log.purge(upto).await,
-            #[cfg(debug_assertions)]
             Self::Memory(log) => log.purge(upto).await,
         }
     }

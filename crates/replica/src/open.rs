@@ -1,7 +1,5 @@
 //! Opens a replica: identity, state, checkpoints, log, consensus and background tasks.
 
-#[cfg(debug_assertions)]
-use crate::memory::MemoryLog;
 use crate::{
     apply::StateMachine,
     handle::{OpenError, ReplicaConfig, Status},
@@ -13,6 +11,7 @@ use crate::{
     log::LogStore,
     machine::Machine,
     medium::{Backend, Log, Medium},
+    memory::MemoryLog,
     network::{Factory, Peers, Served, path},
     propose::{Leader, Leading, Proposals, leader},
     quorum::Quorum,
@@ -187,7 +186,6 @@ impl Disk {
             let log = dir.join("log");
             let life = identity::find(&dir, node)?;
             fs::create_dir_all(&log).map_err(failed("the log's directory"))?;
-            #[cfg(debug_assertions)]
             if let Medium::Memory(_) = &lies {
                 // `identity::find` refuses a directory that has a life but no log file.
                 fs::write(log.join("memory.log"), "").map_err(failed("the log's directory"))?;
@@ -207,7 +205,6 @@ impl Disk {
             Medium::Files => {
                 Log::Files(LogStore::open(&log, file_bytes.max(1), guard).await.map_err(failed("the log"))?)
             }
-            #[cfg(debug_assertions)]
             Medium::Memory(disk) => Log::Memory(MemoryLog::open(&disk, guard, env).map_err(failed("the log"))?),
         };
         let life = match life {

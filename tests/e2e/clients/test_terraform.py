@@ -1,5 +1,6 @@
 """Terraform as a tenant's client: its S3 backend, and resources of the AWS provider."""
 
+import re
 import shutil
 from functools import partial
 from pathlib import Path
@@ -12,7 +13,7 @@ pytestmark = pytest.mark.any_endpoint
 
 CONFIGURATIONS = Path(__file__).with_name("terraform")
 PLUGINS = CLIENTS / "terraform-plugins"
-ENVIRONMENT = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0", "TF_CLI_ARGS": "-no-color"}
+ENVIRONMENT = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0", "TF_CLI_ARGS": "-no-color", "GOGC": "400"}
 
 
 def init_terraform(account, directory, configuration, *options):
@@ -29,6 +30,9 @@ def apply_and_destroy(account, scratch, configuration, steps=1):
     if not PLUGINS.exists():
         pytest.skip("Terraform's AWS provider is not installed")
     terraform = init_terraform(account, scratch / "module", configuration, f"-plugin-dir={PLUGINS.resolve()}")
+    # `init` has just computed the hash. Each command would compute it again, for a local file of 700 MB.
+    lock = scratch / "module/.terraform.lock.hcl"
+    lock.write_text(re.sub(r"hashes = \[.*?\]", "", lock.read_text(), flags=re.DOTALL))
 
     for step in range(1, steps + 1):
         env = ENVIRONMENT | {"TF_VAR_step": str(step)}

@@ -2,16 +2,12 @@
 //!
 //! [`MemoryDisk`] holds such a store and a Raft log. It tracks what was synced, and a crash may lose the rest.
 
-#[cfg(debug_assertions)]
 mod disk;
-#[cfg(debug_assertions)]
 mod log;
 #[cfg(test)]
 mod tests;
 
-#[cfg(debug_assertions)]
 pub use disk::{Counts, MemoryDisk};
-#[cfg(debug_assertions)]
 pub(crate) use log::MemoryLog;
 
 use crate::machine::{Cursor, Family, Mutation, Reader, StoreError};

@@ -1,12 +1,8 @@
 //! The database that holds a state: RocksDB, or memory in a simulation.
 
-use super::{AppliedState, database::Rocks};
-#[cfg(debug_assertions)]
-use super::{View, memory::MemoryDatabase};
-#[cfg(debug_assertions)]
-use crate::machine::Mutation;
+use super::{AppliedState, View, database::Rocks, memory::MemoryDatabase};
 use crate::{
-    machine::{Cursor, Family, Reader, StoreError},
+    machine::{Cursor, Family, Mutation, Reader, StoreError},
     medium::Medium,
     resources::Resources,
     types::{LogId, StoredMembership},
@@ -23,7 +19,6 @@ use std::{
 /// One open database.
 pub(crate) enum Database {
     Rocks(Arc<Rocks>),
-    #[cfg(debug_assertions)]
     Memory(MemoryDatabase),
 }
 
@@ -57,7 +52,6 @@ pub struct StoreMemory {
 /// Changes that are written atomically.
 pub(crate) enum Batch {
     Rocks(WriteBatch),
-    #[cfg(debug_assertions)]
     Memory(Vec<Mutation>),
 }
 
@@ -73,25 +67,19 @@ impl Database {
     ) -> Result<Self, StoreError> {
         match medium {
             Medium::Files => Ok(Self::Rocks(Arc::new(Rocks::open(dir, families, cache_bytes, resources, may)?))),
-            #[cfg(debug_assertions)]
             Medium::Memory(disk) => Ok(Self::Memory(MemoryDatabase::open(dir, disk, may)?)),
         }
     }
 
     /// What a checkpoint in `dir` has applied. The checkpoint is not changed.
     pub fn peek(dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
-        #[cfg(debug_assertions)]
-        if MemoryDatabase::is_in(dir) {
-            return MemoryDatabase::peek(dir);
-        }
-        Rocks::peek(dir, families)
+        if MemoryDatabase::is_in(dir) { MemoryDatabase::peek(dir) } else { Rocks::peek(dir, families) }
     }
 
     /// Deletes the files once the last reader is gone.
     pub fn doom(&self) {
         match self {
             Self::Rocks(rocks) => rocks.doom(),
-            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.doom(),
         }
     }
@@ -100,7 +88,6 @@ impl Database {
     pub fn applied(&self) -> Result<AppliedState, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.applied(),
-            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.applied(),
         }
     }
@@ -109,7 +96,6 @@ impl Database {
     pub fn sync(&self) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.sync(),
-            #[cfg(debug_assertions)]
             Self::Memory(memory) => {
                 memory.sync();
                 Ok(())
@@ -121,7 +107,6 @@ impl Database {
     pub fn settle(&self) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.settle(),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => Ok(()),
         }
     }
@@ -130,7 +115,6 @@ impl Database {
     pub fn wal_bytes(&self) -> io::Result<u64> {
         match self {
             Self::Rocks(rocks) => rocks.wal_bytes(),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => Ok(0),
         }
     }
@@ -139,7 +123,6 @@ impl Database {
     pub fn memory(&self) -> Result<StoreMemory, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.memory(),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => Ok(StoreMemory::default()),
         }
     }
@@ -148,7 +131,6 @@ impl Database {
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.checkpoint(dir),
-            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.checkpoint(dir),
         }
     }
@@ -157,7 +139,6 @@ impl Database {
     pub fn batch(&self) -> Batch {
         match self {
             Self::Rocks(_) => Batch::Rocks(WriteBatch::default()),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => Batch::Memory(Vec::new()),
         }
     }
@@ -166,12 +147,10 @@ impl Database {
     pub fn put(&self, batch: &mut Batch, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.put(batch, family, key, value),
-            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::Put { family, key: key.to_vec(), value: value.to_vec() });
                 Ok(())
             }
-            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -180,12 +159,10 @@ impl Database {
     pub fn delete(&self, batch: &mut Batch, family: Family, key: &[u8]) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete(batch, family, key),
-            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::Delete { family, key: key.to_vec() });
                 Ok(())
             }
-            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -194,12 +171,10 @@ impl Database {
     pub fn delete_range(&self, batch: &mut Batch, family: Family, keys: &Range<Vec<u8>>) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete_range(batch, family, keys),
-            #[cfg(debug_assertions)]
             (Self::Memory(_), Batch::Memory(batch)) => {
                 batch.push(Mutation::DeleteRange { family, keys: keys.clone() });
                 Ok(())
             }
-            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
@@ -216,17 +191,14 @@ impl Database {
     ) -> Result<bool, StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.commit(batch, last, membership, version, stall),
-            #[cfg(debug_assertions)]
             (Self::Memory(memory), Batch::Memory(batch)) => {
                 memory.commit(batch, last, membership, version).map(|()| true)
             }
-            #[cfg(debug_assertions)]
             (Self::Rocks(_), Batch::Memory(_)) | (Self::Memory(_), Batch::Rocks(_)) => Err(foreign()),
         }
     }
 }
 
-#[cfg(debug_assertions)]
 fn foreign() -> StoreError {
     StoreError::Store("the batch belongs to another kind of database".into())
 }
@@ -235,7 +207,6 @@ impl Reader for Database {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.get(family, key),
-            #[cfg(debug_assertions)]
             Self::Memory(memory) => memory.now().get(family, key),
         }
     }
@@ -243,7 +214,6 @@ impl Reader for Database {
     fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
         match self {
             Self::Rocks(rocks) => rocks.cursor(family),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => Box::new(Walk { view: View::of(self), family, entry: None }),
         }
     }
@@ -251,21 +221,18 @@ impl Reader for Database {
     fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
         match self {
             Self::Rocks(rocks) => rocks.cursor_before(family, end),
-            #[cfg(debug_assertions)]
             Self::Memory(_) => self.cursor(family),
         }
     }
 }
 
 /// A cursor over one family that owns its view.
-#[cfg(debug_assertions)]
 struct Walk {
     view: View,
     family: Family,
     entry: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-#[cfg(debug_assertions)]
 impl Walk {
     fn go(&mut self, to: &[u8]) -> Result<(), StoreError> {
         let mut cursor = self.view.cursor(self.family);
@@ -275,7 +242,6 @@ impl Walk {
     }
 }
 
-#[cfg(debug_assertions)]
 impl Cursor for Walk {
     fn seek(&mut self, key: &[u8]) -> Result<(), StoreError> {
         self.go(key)

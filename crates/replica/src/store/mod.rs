@@ -18,7 +18,6 @@ mod database;
 mod engine;
 pub(crate) mod files;
 mod garbage;
-#[cfg(debug_assertions)]
 mod memory;
 mod options;
 mod overlay;

@@ -4,9 +4,10 @@ use super::{
     Database,
     database::{Rocks, RocksCursor, before, failed, handle},
 };
-use crate::machine::{Cursor, Family, Reader, StoreError};
-#[cfg(debug_assertions)]
-use crate::memory::MemoryStore;
+use crate::{
+    machine::{Cursor, Family, Reader, StoreError},
+    memory::MemoryStore,
+};
 use bytes::Bytes;
 use rocksdb::{ReadOptions, Snapshot};
 use std::sync::Arc;
@@ -32,7 +33,6 @@ pub struct View(Shown);
 
 enum Shown {
     Rocks(Owned),
-    #[cfg(debug_assertions)]
     Memory(Arc<MemoryStore>),
 }
 
@@ -40,7 +40,6 @@ impl View {
     pub(super) fn of(database: &Database) -> Self {
         Self(match database {
             Database::Rocks(rocks) => Shown::Rocks(Owned::new(Arc::clone(rocks), |rocks| rocks.db().snapshot())),
-            #[cfg(debug_assertions)]
             Database::Memory(memory) => Shown::Memory(memory.now()),
         })
     }
@@ -54,7 +53,6 @@ impl Reader for View {
                 let value = owned.borrow_dependent().get_cf(handle, key).map_err(failed)?;
                 Ok(value.map(Bytes::from))
             }
-            #[cfg(debug_assertions)]
             Shown::Memory(memory) => memory.get(family, key),
         }
     }
@@ -77,7 +75,6 @@ impl View {
                     .map(|handle| snapshot.raw_iterator_cf_opt(handle, options()));
                 Box::new(RocksCursor { steps, family })
             }
-            #[cfg(debug_assertions)]
             Shown::Memory(memory) => memory.cursor(family),
         }
     }

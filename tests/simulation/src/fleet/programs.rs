@@ -153,7 +153,7 @@ impl Program {
                 let NodeProgram { host, config, index, chunks, bays, installer } = *node;
                 let (further, build) =
                     (bays.opener(chunks.clone(), env.clone()), installer.launch(host, &config.blueprint));
-                let disks = SimulatedDisks { index, chunks, further, machine: Some(Arc::new(build)) };
+                let disks = SimulatedDisks { index, chunks: Arc::new(chunks), further, machine: Some(Arc::new(build)) };
                 bulkhead_cell::node::Node::simulate(config, env, disks).map(erased).boxed()
             }
             Self::ControlPlane(config, disk, nodes) => {
