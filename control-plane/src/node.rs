@@ -167,11 +167,12 @@ impl Node {
         let in_use = wire.clone();
         env.tasks.spawn("report certificates", tls::report(own, None, move || in_use.in_use(), others, env.clone()));
         let waits = waits(replica.clone());
-        env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
+        let announce_readiness = health::tell_systemd(Arc::clone(&waits));
         let routes =
             server::router(cx.clone(), publisher, tokens).merge(health::routes(with_gauges(metrics, cx), waits));
         let api = http::serve(&env, config.api, api_options().over(&wire), routes);
         let api = api.await.map_err(refused(config.api))?;
+        env.tasks.spawn("tell systemd", announce_readiness);
         Ok(Self { env, replica, servers: enrolment.into_iter().chain([api, peer]).collect() })
     }
 
