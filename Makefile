@@ -24,8 +24,8 @@ export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 # The test build shares the compiled dependencies, but does not replace the optimised programs in BIN.
 TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/test
-# End-to-end tests mostly wait, so there are more workers than cores.
-JOBS ?= $(if $(K),0,8)
+# Five end-to-end tests keep two cores busy. More would spend the CPU time on idle fleets.
+JOBS ?= $(if $(K),0,5)
 PYTEST := env BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
@@ -55,7 +55,7 @@ test-rust: needs ## run the unit tests, the simulations and the repository check
 unit: needs ## run the unit tests of one crate (CRATE=cell-s3 K=name)
 	@$(TEST_BUILD) .ci/nextest -p bulkhead -p bulkhead-$(CRATE) --lib $(K)
 
-e2e: test-build needs-clients ## run the tests with real processes and clients (K=name selects tests; JOBS=8; V=1 shows their output)
+e2e: test-build needs-clients ## run the tests with real processes and clients (K=name selects tests; JOBS=5; V=1 shows their output)
 	@$(STAGE) $(PYTEST) tests/e2e $(if $(K),-k '$(K)',-m 'not release') $(if $(V),-vs)
 
 test-console: test-build needs-clients ## test the web console in Chromium; part of e2e (TESTS=queues SCREENSHOTS=DIR)

@@ -8,13 +8,13 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from support import dedup
 import inputs
 from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from support.fleet import DEADLINE_SECONDS, NEAR, Fleet
 from measure import MIB, alternately, compare, environment, run, seconds, server_memory
+from support import dedup
+from support.fleet import DEADLINE_SECONDS, NEAR, Fleet
 
 PART_MIB = 64
 # The third copies of one measurement are written before the next begins.

@@ -14,8 +14,8 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/e2e"))
 
 from buckets import get, put, request
-from support.fleet import DEV_TIMERS, FAR, NEAR, Account, Fleet, wait
 from measure import MIB, alternately, compare, run, seconds
+from support.fleet import DEV_TIMERS, FAR, NEAR, Account, Fleet, wait
 
 # At the declared rates of `dev`, the load would close the cells to new accounts and standbys.
 BLUEPRINT = {"chunk_bytes": MIB, "puts_per_second": 4_000, "gets_per_second": 100_000, "bytes_per_second": 4 << 30, "bytes": 200 << 30}

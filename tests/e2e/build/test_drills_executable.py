@@ -5,7 +5,6 @@ import shutil
 import subprocess
 
 import pytest
-
 from support.tools import run_tool
 
 BUILT_IN = ["certify", "verify", "diff", "report"]

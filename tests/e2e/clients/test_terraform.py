@@ -1,18 +1,16 @@
 """Terraform as a tenant's client: its S3 backend, and resources of the AWS provider."""
 
-import re
 import shutil
 from functools import partial
 from pathlib import Path
 
 import pytest
 from support.identities import allow_identity_providers, create_user
-from support.tools import CLIENTS
+from support.terraform import forget_provider_hash, plugin_option
 
 pytestmark = pytest.mark.any_endpoint
 
 CONFIGURATIONS = Path(__file__).with_name("terraform")
-PLUGINS = CLIENTS / "terraform-plugins"
 ENVIRONMENT = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0", "TF_CLI_ARGS": "-no-color", "GOGC": "400"}
 
 
@@ -27,12 +25,8 @@ def init_terraform(account, directory, configuration, *options):
 
 def apply_and_destroy(account, scratch, configuration, steps=1):
     """Applies each value of the variable `step`, checks that no further change is planned, and destroys everything."""
-    if not PLUGINS.exists():
-        pytest.skip("Terraform's AWS provider is not installed")
-    terraform = init_terraform(account, scratch / "module", configuration, f"-plugin-dir={PLUGINS.resolve()}")
-    # `init` has just computed the hash. Each command would compute it again, for a local file of 700 MB.
-    lock = scratch / "module/.terraform.lock.hcl"
-    lock.write_text(re.sub(r"hashes = \[.*?\]", "", lock.read_text(), flags=re.DOTALL))
+    terraform = init_terraform(account, scratch / "module", configuration, plugin_option())
+    forget_provider_hash(scratch / "module")
 
     for step in range(1, steps + 1):
         env = ENVIRONMENT | {"TF_VAR_step": str(step)}
@@ -63,6 +57,8 @@ def test_terraform_changes_every_field_of_users_groups_roles_and_policies(accoun
     apply_and_destroy(administrator, scratch, "identities.tf", steps=4)
 
 
+# In CI, access/test_web_identity.py manages providers with boto3.
+@pytest.mark.release
 def test_terraform_changes_every_field_of_an_identity_provider(fleet, account, scratch):
     # The provider is only registered, and never contacted.
     allow_identity_providers(fleet, "issuer.invalid")

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from support.fleet import NEAR, read, wait
+from support.terraform import forget_provider_hash, plugin_option
 from support.tools import CLIENTS, require, run_tool
 
 pytestmark = [pytest.mark.shared, pytest.mark.any_endpoint]
@@ -102,7 +103,8 @@ def test_terraform_manages_queues_topics_and_notifications(fleet):
     tenant = Tenant(fleet, "sqs-terraform")
     tenant.env["TF_CLI_ARGS"] = "-no-color -input=false"
     terraform = partial(tenant.run, "terraform")
-    terraform("init", f"-plugin-dir={(CLIENTS / 'terraform-plugins').resolve()}")
+    terraform("init", plugin_option())
+    forget_provider_hash(tenant.home)
     terraform("apply", "-auto-approve")
     terraform("plan", "-detailed-exitcode")
 

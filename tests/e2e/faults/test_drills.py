@@ -53,8 +53,15 @@ def test_cell_fills_to_its_declared_capacity_and_accepts_writes_after_deletions(
 
 
 @pytest.mark.unstarted
-def test_nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain(fleet):
-    drill(fleet, "moves --private-cluster --clients 4 --moves 2 --faults 2 --undo-after 1 --drain 6 --any-speed")
+@pytest.mark.parametrize(
+    "size",
+    [
+        pytest.param("--clients 2 --moves 1 --drain 2", id="small"),
+        pytest.param("--clients 4 --moves 2 --drain 6", id="large", marks=pytest.mark.release),
+    ],
+)
+def test_nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain(fleet, size):
+    drill(fleet, f"moves --private-cluster {size} --faults 2 --undo-after 1 --any-speed")
 
 
 @pytest.mark.unstarted

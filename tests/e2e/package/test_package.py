@@ -109,6 +109,7 @@ def test_fleet_on_hosts(hosts, debian_tarball, deb, scratch):
         pytest.skip("\n".join(skipped))
 
 
+@pytest.mark.release
 @pytest.mark.unstarted
 def test_training_workload_runs(fleet):
     env = {"TRAINING_PORT": str(fleet.port)}

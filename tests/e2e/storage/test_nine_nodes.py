@@ -8,6 +8,7 @@ from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, wait
 from support.tools import REPOSITORY
 
@@ -65,6 +66,8 @@ def another_build(fleet):
     return programs, other
 
 
+# In CI, the simulation covers these steps, and test_repair.py runs nine real nodes.
+@pytest.mark.release
 def test_nine_nodes_are_certified_lose_an_az_are_replaced_by_slot_and_upgraded(fleet):
     def each(verb, nodes):
         for node in nodes:

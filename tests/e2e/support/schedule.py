@@ -5,7 +5,6 @@ import math
 from pathlib import Path
 
 import pytest
-
 from support.workspace import is_worker, lock
 
 DURATIONS = Path(__file__).parents[1] / "durations.csv"

@@ -4,9 +4,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
-
 from support.fleet import Fleet
-from support.workspace import adopt_orphans, is_worker, lock, programs_directory, run_directory
+from support.workspace import (
+    adopt_orphans,
+    is_worker,
+    lock,
+    programs_directory,
+    run_directory,
+)
 
 # More than the tests can send, so that their load neither throttles an account nor closes a cell.
 RATES = {"puts_per_second": 20_000, "gets_per_second": 100_000, "lists_per_second": 2_000, "bytes_per_second": 1 << 30}

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import psutil
 import pytest
-
 from support.tools import REPOSITORY
 
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
