@@ -31,7 +31,7 @@ STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
-.PHONY: e2e test-rust test-build needs-clients verify-rust verify-scripts release-package release-e2e release-drills
+.PHONY: e2e test-rust test-build needs-clients verify-rust verify-scripts release-package release-e2e release-sim release-drills
 
 help: ## list all commands
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
@@ -64,8 +64,8 @@ test-console: test-build needs-clients ## test the web console in Chromium; part
 test-package: test-build needs-clients ## test each installation method on a clean system; part of e2e; needs root
 	@$(PYTEST) tests/e2e/package -m 'not release'
 
-release-check: ## run what CI leaves out: all of the following four targets, which take several hours
-	@$(MAKE) --jobs 1 --keep-going release-package release-e2e release-drills mutants
+release-check: ## run what CI leaves out: all of the following five targets, which take several hours
+	@$(MAKE) --jobs 1 --keep-going release-package release-e2e release-sim release-drills mutants
 
 release-package: package test-build needs-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
@@ -73,6 +73,9 @@ release-package: package test-build needs-clients ## test the optimised package 
 release-e2e: test-build needs-clients ## run the long end-to-end tests, and repeat the client tests through a cell endpoint
 	@$(PYTEST) tests/e2e --ignore tests/e2e/package -m release
 	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint and not release'
+
+release-sim: needs ## run the simulations with more seeds for each set of faults
+	@SIM_LONG=1 $(TEST_BUILD) .ci/nextest --workspace --test sim
 
 release-drills: chaos crash partition corrupt wipe runbooks ## run the fault drills at their full length
 

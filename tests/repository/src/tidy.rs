@@ -377,11 +377,15 @@ fn every_test_named_as_evidence_exists() {
     let evidence = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
     let names: Vec<&str> = evidence.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(names.len() > 20, "only {} tests are named: the table is not read", names.len());
-    let is_there = |name: &str| {
-        let python_name = name.strip_prefix("test_").unwrap_or(name);
-        let definitions = [format!("fn {name}("), format!("\"{name}\""), format!("def test_{python_name}(")];
-        sources.iter().any(|source| definitions.iter().any(|definition| source.text.contains(definition)))
-    };
-    let missing: Vec<String> = names.into_iter().filter(|name| !is_there(name)).map(str::to_owned).collect();
+
+    // A test is a function, or a string in a table of cases.
+    let mut defined = BTreeSet::new();
+    for Source { text, .. } in &sources {
+        for keyword in ["fn ", "def ", "def test_"] {
+            defined.extend(text.split(keyword).skip(1).filter_map(|rest| rest.split('(').next()));
+        }
+        defined.extend(text.split('"'));
+    }
+    let missing: Vec<String> = names.into_iter().filter(|name| !defined.contains(name)).map(str::to_owned).collect();
     assert_none("a test named in docs/internals/invariants.md exists", &missing);
 }

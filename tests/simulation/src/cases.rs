@@ -9,11 +9,6 @@ use crate::{
 };
 use libtest_mimic::Trial;
 
-/// Seeds that the test runs, from 1 on: six of each entry of `faults::YEAR`.
-const FIXED: u64 = 96;
-/// Seeds with moves that the test runs.
-const FIXED_WITH_MOVES: u64 = 16;
-
 type Case = (&'static str, fn() -> Result<(), String>);
 
 const CELL_CASES: &[Case] = &[
@@ -88,6 +83,11 @@ pub fn all() -> Vec<Trial> {
     CELL_CASES.iter().chain(FLEET_CASES).map(|&(name, case)| Trial::test(name, move || Ok(case()?))).collect()
 }
 
+/// `make release-check` repeats each set of faults with more seeds than CI does.
+fn is_long_run() -> bool {
+    std::env::var_os("SIM_LONG").is_some()
+}
+
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
     for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES] {
         let (first, second) = (apart(seed)?, apart(seed)?);
@@ -100,7 +100,8 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
 }
 
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
-    seeds(1, FIXED)
+    let repetitions = if is_long_run() { 6 } else { 2 };
+    seeds(1, repetitions * faults::YEAR.len() as u64)
 }
 
 fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
@@ -117,5 +118,5 @@ fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
 }
 
 fn an_account_moves_whatever_fails() -> Result<(), String> {
-    seeds(faults::FIRST_WITH_MOVES, FIXED_WITH_MOVES)
+    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 8 })
 }
