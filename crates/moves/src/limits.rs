@@ -53,8 +53,10 @@ pub const UPLOADS_AWAITED: Duration = Duration::from_millis(150);
 pub const ENDPOINT_UPLOADS_AWAITED: Duration = Duration::from_secs(10);
 /// How long a node holds back new uploads for a fence that may never come.
 pub const UPLOADS_HELD: Duration = Duration::from_secs(1);
-/// How long a mover works inside the fence before it asks the directory to let the source serve again.
-pub const FENCE_PATIENCE: Duration = Duration::from_millis(1_500);
+/// A cutover is abandoned after this time, or after as long as this many rounds of catching up if that is longer.
+/// Its calls to the source take about four rounds.
+pub const CUTOVER_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
+pub const CUTOVER_TIMEOUT_ROUNDS: u32 = 6;
 /// Pause between a worker's checks for the fence, and how long it waits for one.
 pub const FENCE_POLL_PAUSE: Duration = Duration::from_millis(2);
 pub const FENCE_AWAITED: Duration = ENDPOINT_UPLOADS_AWAITED.saturating_mul(2);

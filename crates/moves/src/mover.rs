@@ -5,7 +5,10 @@ use crate::{
     call::{Call, Failure, Proof, Terms},
     copier::{CopyAccount, Progress, Stage},
     discard::{self, Verification},
-    limits::{ENDPOINT_UPLOADS_AWAITED, FENCE_PATIENCE, FENCES_MAX, UPLOADS_AWAITED},
+    limits::{
+        CUTOVER_TIMEOUT_MIN, CUTOVER_TIMEOUT_ROUNDS, ENDPOINT_UPLOADS_AWAITED, FENCES_MAX, LAST_ROUND_MAX,
+        UPLOADS_AWAITED,
+    },
     series::Series,
     undo::UndoCopier,
 };
@@ -100,10 +103,10 @@ impl Mover {
                 Err(transient) => Err(transient),
             },
             Step::Fencing => {
-                let slow = || {
-                    Failure::Transient(format!("the copy did not catch up within {} ms", FENCE_PATIENCE.as_millis()))
-                };
-                match tokio::time::timeout(FENCE_PATIENCE, self.fence(now)).await.unwrap_or_else(|_| Err(slow())) {
+                let timeout = cutover_timeout(self.progress.round);
+                let slow =
+                    || Failure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()));
+                match tokio::time::timeout(timeout, self.fence(now)).await.unwrap_or_else(|_| Err(slow())) {
                     Ok(()) => directory.record(now.epoch, Event::Switch).await,
                     Err(Failure::Permanent(why)) => retreat(Some(why)).await,
                     Err(Failure::Transient(why)) => {
@@ -277,6 +280,13 @@ impl Mover {
     }
 }
 
+/// The timeout of a cutover, given the duration of the last round of catching up. With a fixed timeout, an account
+/// could never leave a distant cell.
+fn cutover_timeout(round: Option<Duration>) -> Duration {
+    let round = round.unwrap_or_default().min(LAST_ROUND_MAX);
+    CUTOVER_TIMEOUT_MIN.max(round * CUTOVER_TIMEOUT_ROUNDS)
+}
+
 /// Creates the copy in the target, and enables the source's change feed before the first page is read.
 async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Series, Failure> {
     let order = Order::Prepare { began: now.began, keeps: now.keeps };
@@ -293,4 +303,21 @@ async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Series, Fai
 async fn rehearse((source, target): (Link, Link)) -> Result<(), Failure> {
     let page: Bytes = target.call(&Call::Sample).await?;
     source.call(&Call::Try { page }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::cutover_timeout;
+    use std::time::Duration;
+
+    #[test]
+    fn cutover_timeout_grows_with_the_distance_to_the_source_within_bounds() {
+        let timeout_ms = |round_ms| cutover_timeout(Some(Duration::from_millis(round_ms))).as_millis();
+
+        assert_eq!(cutover_timeout(None).as_millis(), 1_500);
+        assert_eq!(timeout_ms(50), 1_500);
+        // With a round trip of 200 ms, a round takes 400 ms and a cutover 1,600 ms.
+        assert_eq!(timeout_ms(400), 2_400);
+        assert_eq!(timeout_ms(60_000), 6_000);
+    }
 }
