@@ -9,7 +9,7 @@ pub use saved::SavedDisks;
 
 use super::{Admin, accounts::json, error::AdminError, storage};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage};
+use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage, health::DiskState};
 use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk};
 use bytes::Bytes;
 use candidate::Candidate;
@@ -70,9 +70,11 @@ impl Admin {
             return self.open_disk(None, dir).await;
         };
         let dir = known.path().to_owned();
+        // The last data disk of a node stays in service even if its errors have stopped its writes.
+        let refuses_writes = !known.takes_writes() || matches!(known.state(), DiskState::Failed { .. });
         match known.outage() {
             Some(Outage::Failed(_)) if !self.has_index(&known) => {}
-            None if !known.takes_writes() && !self.has_index(&known) => {}
+            None if refuses_writes && !self.has_index(&known) => {}
             None | Some(_) => {
                 let (node, state) = (self.node_name(), self.describe(&known).state.name());
                 return Err(AdminError::Disk(format!(

@@ -203,14 +203,14 @@ pub fn has_damage(fleet: &Fleet) -> bool {
     (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["damage-chunk"]))
 }
 
-/// Puts blank disks into service, and retries failed ones. Hung and unmounted disks must return by themselves.
+/// Puts blank disks into service, and retries those that had errors. Hung and unmounted disks must return by themselves.
 async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<(), String> {
     for (bay, disk) in list(server).await?.into_iter().filter(|(bay, _)| server.bays.defect(*bay).is_none()) {
         let arguments = format!("{} {}", server.name, mount_point(bay).display());
         if server.bays.is_blank(bay) {
             let lost = if has_damage(fleet) { "--lost" } else { "" };
             fleet.command(REPLACE, None, format!("disk replace {arguments} {lost} --yes")).await;
-        } else if disk.state == NodeDiskState::Failed {
+        } else if matches!(disk.state, NodeDiskState::Failed | NodeDiskState::Suspect) {
             fleet.command("retry-disk", None, format!("disk add {arguments}")).await;
         }
     }
