@@ -88,17 +88,20 @@ fn more_errors(new: u64, old: u64, share: f64) -> f64 {
         let greater = share + (1.0 - share) * (f64::from(point) + 0.5) / f64::from(POINTS);
         new as f64 * (greater / share).ln() + old as f64 * ((1.0 - greater) / (1.0 - share)).ln()
     };
-    let largest = (0..POINTS).map(ratio).fold(f64::MIN, f64::max);
-    largest + ((0..POINTS).map(|point| (ratio(point) - largest).exp()).sum::<f64>() / f64::from(POINTS)).ln()
+    let ratios: Vec<f64> = (0..POINTS).map(ratio).collect();
+    let largest = ratios.iter().copied().fold(f64::MIN, f64::max);
+    largest + (ratios.iter().map(|ratio| (ratio - largest).exp()).sum::<f64>() / f64::from(POINTS)).ln()
 }
 
 /// Mann and Whitney's U with a tolerance: the share of all pairs of a new and an old request in which the new one is clearly slower.
 fn share_slower(new: &[u64; BUCKETS], old: &[u64; BUCKETS]) -> f64 {
     let is_slower =
         |new: usize, old: usize| bucket_end(new - 1) >= bucket_end(old) * SLOWER_TIMES + SLOWER_BY.as_secs_f64();
-    let faster =
-        |than: usize| (0..than).filter(|bucket| is_slower(than, *bucket)).map(|bucket| old[bucket]).sum::<u64>();
-    let slower: f64 = (1..BUCKETS).map(|bucket| new[bucket] as f64 * faster(bucket) as f64).sum();
+    let faster = |than: usize| {
+        (0..than).filter(|bucket| old[*bucket] > 0 && is_slower(than, *bucket)).map(|bucket| old[bucket]).sum::<u64>()
+    };
+    let used_buckets = (1..BUCKETS).filter(|bucket| new[*bucket] > 0);
+    let slower: f64 = used_buckets.map(|bucket| new[bucket] as f64 * faster(bucket) as f64).sum();
     slower / (new.iter().sum::<u64>() as f64 * old.iter().sum::<u64>() as f64)
 }
 
