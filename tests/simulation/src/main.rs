@@ -117,11 +117,11 @@ fn said(seed: u64, running: Child) -> Result<String, String> {
     ))
 }
 
-/// The seeds of a range, beginning with `SIM_START` if that is one of them.
+/// The seeds of a range. `SIM_START` comes first if it is one of them.
 fn seed_order(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let end = first + count;
-    let start = std::env::var("SIM_START").ok().and_then(|seed| seed.parse().ok()).unwrap_or(first).clamp(first, end);
-    (start..end).chain(first..start)
+    let seeds = first..first + count;
+    let start = std::env::var("SIM_START").ok().and_then(|seed| seed.parse().ok()).filter(|seed| seeds.contains(seed));
+    start.into_iter().chain(seeds.filter(move |seed| Some(*seed) != start))
 }
 
 fn seeds(first: u64, count: u64) -> Result<(), String> {

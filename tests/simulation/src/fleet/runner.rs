@@ -193,8 +193,7 @@ pub fn seeds(first: u64, count: u64) -> Result<(), String> {
 }
 
 pub fn the_fleet_keeps_its_rules_whatever_the_operator_does() -> Result<(), String> {
-    let more = std::env::var("SIM_SEEDS").ok().and_then(|count| count.parse().ok());
-    seeds(1, more.unwrap_or_else(plan::seeds_for_all_pairs))
+    seeds(1, plan::seeds_for_all_pairs())
 }
 
 pub fn fleet_runs_that_once_failed_pass() -> Result<(), String> {
