@@ -9,6 +9,8 @@ from support.certification import MODEST_BLUEPRINT, begin_certification
 from support.fleet import blueprint, set_table_keys, wait
 from support.processes import processes
 
+pytestmark = pytest.mark.load
+
 # Has the delays of a production cell, which certification must not wait for.
 CODED_BLUEPRINT = MODEST_BLUEPRINT | {
     "base": "dev-coded",

@@ -4,6 +4,8 @@ import pytest
 from support.drills import drill
 from support.fleet import dev_options
 
+pytestmark = pytest.mark.load
+
 
 def power_cuts(fleet, options):
     process = drill(fleet, f"powercut --private-cluster {options}", check=False)

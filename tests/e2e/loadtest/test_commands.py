@@ -1,6 +1,9 @@
 """Short runs of the commands of `bulkhead-loadtest` that inject no faults."""
 
+import pytest
 from support.drills import drill
+
+pytestmark = pytest.mark.load
 
 
 def test_racers_have_exactly_one_winner(fleet):

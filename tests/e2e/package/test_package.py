@@ -94,6 +94,7 @@ def test_common_setup_mistakes_are_explained(system, deb):
     system.install_and_use("mistakes")
 
 
+@pytest.mark.load
 @pytest.mark.timeout(2400, func_only=True)
 @pytest.mark.parametrize("hosts", ["three", pytest.param("nine", marks=pytest.mark.release)])
 def test_fleet_on_hosts(hosts, debian_tarball, deb, scratch):

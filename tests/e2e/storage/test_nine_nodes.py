@@ -67,6 +67,7 @@ def another_build(fleet):
 
 
 # In CI, the simulation covers these steps, and test_repair.py runs nine real nodes.
+@pytest.mark.load
 @pytest.mark.release
 def test_nine_nodes_are_certified_lose_an_az_are_replaced_by_slot_and_upgraded(fleet):
     def each(verb, nodes):

@@ -9,6 +9,7 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, blueprint, dev_options, set_table_keys, wait
 from support.processes import processes, wait_until_ready
 from support.tools import REPOSITORY, require
@@ -67,6 +68,7 @@ def start_control_plane(fleet):
     wait_until_ready(processes(fleet))
 
 
+@pytest.mark.load
 @blueprint(scrub_seconds=60)
 @dev_options("--mutual-tls")
 def test_terraform_cell_supports_node_replacement_and_rollouts(fleet):

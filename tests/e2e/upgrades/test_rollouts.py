@@ -1,9 +1,10 @@
 """Rollouts of good and bad builds."""
 
+import pytest
 from support.fleet import blueprint
 
 # More than a test can send, so that its load does not close a cell to new accounts.
-pytestmark = blueprint(gets_per_second=100_000)
+pytestmark = [blueprint(gets_per_second=100_000), pytest.mark.load]
 
 
 def test_each_kind_of_bad_build_is_taken_back_from_its_first_node(fleet):
