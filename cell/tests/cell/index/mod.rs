@@ -99,6 +99,8 @@ async fn timestamps_of_a_key_never_go_back_whatever_the_clocks_do() {
 async fn a_node_that_does_not_know_the_time_of_the_cell_does_not_set_it() {
     let cluster = Cluster::formed(ROOMY).await;
     let bucket = bucket(&cluster, "b").await;
+    // Until node 2 has applied a command, its index does not know the time either.
+    cluster.nodes[&2].index.read(deadline()).await.expect("a view");
     set_clock(&cluster, 2, START.0 + 100 * HOUR);
     cluster.nodes[&2].env.clock.doubt();
     let command = put(&cluster, bucket, "k", 1, 10, Condition::default()).await;
