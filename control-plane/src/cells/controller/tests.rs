@@ -34,7 +34,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU16, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -56,14 +56,16 @@ pub(super) fn local(dir: &Path, world: &World) -> Provisioner {
     let script = format!("#!/bin/sh\n{find_out}\necho trying\ncp {} \"$out/certificate.json\"\n", signed.display());
     program("bulkhead-loadtest", script);
     fs::write(dir.join("dev.toml"), BLUEPRINT).expect("writable");
-    // Tests run at the same time, and no process takes the ports that are planned for it.
-    static PORTS: AtomicU16 = AtomicU16::new(9_100);
+
+    // No process binds the planned ports, so another test could plan them too. The world's own port is unique on this
+    // machine, and gives each test a separate loopback address.
+    let [high, low] = world.admin.port().to_be_bytes();
     let config = LocalConfig {
         dir: world.cells_dir(),
         run: dir.join("run"),
         binaries: dir.into(),
-        port_base: PORTS.fetch_add(100, Ordering::Relaxed),
-        hosts: Vec::new(),
+        port_base: 9_100,
+        hosts: vec![[127, 1, high, low].into()],
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
