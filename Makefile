@@ -88,7 +88,7 @@ verify: verify-rust verify-scripts terraform ## check formatting, lints, documen
 verify-rust: needs
 	@$(STAGE)-format cargo fmt --all --check
 	@$(STAGE)-clippy nice -n 19 cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
-	@RUSTDOCFLAGS="-D warnings" $(STAGE)-doc nice -n 19 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
+	@RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc nice -n 19 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
 
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
