@@ -90,7 +90,12 @@ fn is_long_run() -> bool {
 }
 
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES] {
+    let mut seeds = vec![2, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES];
+    if is_long_run() {
+        seeds.extend([3, 4, 6, 8, 9]);
+    }
+
+    for seed in seeds {
         let (first, second) = (apart(seed)?, apart(seed)?);
         let (first, second) = (said(seed, first)?, said(seed, second)?);
         if first != second {
