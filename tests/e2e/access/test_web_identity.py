@@ -1,11 +1,12 @@
 """boto3 as in a Kubernetes pod, with the token of an identity provider instead of an access key."""
 
 import pytest
-from support.fleet import reserve_ports
+from support.fleet import one_cell, reserve_ports
 from support.identities import PROVIDER_HOSTS, allow_identity_providers
 from support.tools import script
 
 
+@one_cell
 @pytest.mark.any_endpoint
 def test_a_pod_lists_a_bucket_with_the_token_of_its_identity_provider(fleet, account):
     # Plain HTTP is allowed only on loopback.

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from support.fleet import moment, read, wait
+from support.fleet import moment, one_cell, read, wait
 
 OLD_VERSIONS = {
     "Rules": [{"ID": "old", "Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}]
@@ -38,6 +38,7 @@ def test_a_replica_keeps_its_legal_hold_and_follows_a_restore(fleet):
     wait("the replicated deletion", lambda: read(vault.s3, "hold-vault", "k") == "NoSuchKey")
 
 
+@one_cell
 def test_a_revived_rule_waits_for_confirmation_and_a_restore_can_be_cancelled(fleet):
     tenant = fleet.account("tenant")
     fleet.run("setting", "set", "cell.lifecycle-day-seconds", 1, "--expected-version", 0, "--bake-seconds", 0)

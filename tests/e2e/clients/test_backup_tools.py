@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.files import MIB, checksums, write_file, write_tree
-from support.fleet import dev_options
+from support.fleet import dev_options, one_cell
 from support.tools import require
 
 
@@ -56,6 +56,7 @@ def test_restic_prunes_in_a_bucket_with_default_retention(account, scratch):
     assert restic("list", "locks").stdout == ""
 
 
+@one_cell
 @dev_options("--tls")
 def test_pgbackrest_backs_up_and_restores_over_tls(fleet, account):
     require("pgbackrest")

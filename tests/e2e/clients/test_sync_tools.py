@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 from support.files import MIB, checksum, checksums, write_file, write_tree
-from support.fleet import dev_options
+from support.fleet import dev_options, one_cell
 
 
 @pytest.fixture
@@ -53,6 +53,7 @@ def test_rclone_reads_and_removes_old_versions(rclone, scratch):
     rclone("purge", bucket)
 
 
+@one_cell
 @dev_options("--tls")
 def test_rclone_uploads_parts_with_every_kind_of_encryption(fleet, account, rclone, scratch):
     """rclone compares ETags with MD5s unless the encryption changes them. It sends SSE-C keys only over TLS."""

@@ -13,15 +13,18 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.fleet import blueprint
+from support.fleet import blueprint, one_cell
 from support.tools import REPOSITORY, require, run_tool
 
 HERE = Path(__file__).parent
 NAMES = sorted(file.name.removesuffix(".test.mjs") for file in HERE.glob("*.test.mjs"))
-OWN_FLEET = blueprint(gets_per_second=100_000, puts_per_second=20_000, lists_per_second=2_000)
-# The other files change the fleet or use common bucket names.
+HIGH_RATES = blueprint(gets_per_second=100_000, puts_per_second=20_000, lists_per_second=2_000)
+# The other files have a fleet of one cell, because they change it or use common bucket names.
+OWN_FLEET = [HIGH_RATES, one_cell]
 FLEETS = {
     "library": pytest.mark.unstarted,
+    "operations": HIGH_RATES,
+    "operator": HIGH_RATES,
     "queues": pytest.mark.shared,
     "uploads": pytest.mark.shared,
 }

@@ -24,7 +24,7 @@ from support.console_client import (
     sessions_in,
     start_router,
 )
-from support.fleet import dev_options, moment, wait
+from support.fleet import dev_options, moment, one_cell, wait
 
 ACCOUNTS = "/api/operator/v1/accounts"
 SESSIONS = "/api/operator/v1/sessions"
@@ -36,6 +36,7 @@ def site(fleet):
         yield site
 
 
+@one_cell
 def test_console_listener(fleet, site):
     sessions = sessions_in(fleet.run("dev", "console").stdout.strip())
     assert all(0 < session["expires"] / 1000 - time.time() < 12 * 3600 for session in sessions.values())
@@ -238,6 +239,7 @@ def providers(site):
     assert {name: console.get(f"/api/sso/{name}").status for name in broken} == dict.fromkeys(broken, 502)
 
 
+@one_cell
 @dev_options("--mutual-tls", "--tls")
 def test_the_console_serves_tls_and_believes_only_trusted_proxies(fleet, site):
     s3_port = next(site.ports)

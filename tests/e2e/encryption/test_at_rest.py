@@ -1,10 +1,11 @@
 """Encryption at rest: the contents of a cell's disks, and its root keys."""
 
-from support.fleet import blueprint
+from support.fleet import blueprint, one_cell
 
 pytestmark = blueprint(checkpoint_log_bytes=1 << 20, scrub_seconds=60)
 
 
+@one_cell
 def test_no_file_contains_plaintext_after_a_compaction_and_a_crash(fleet):
     # An undo log would keep the deleted data, and no extent would be compacted.
     fleet.run("setting", "set", "cell.undo-days", 0, "--expected-version", 1, "--bake-seconds", 0)
@@ -15,6 +16,7 @@ def test_no_request_fails_while_the_root_key_is_rotated(fleet):
     fleet.script("at_rest", "rotation")
 
 
+@one_cell
 def test_missing_or_wrong_root_key_is_reported_at_startup(fleet):
     fleet.script("at_rest", "wrong_keys")
 

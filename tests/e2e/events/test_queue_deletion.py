@@ -1,9 +1,10 @@
 """The deletion of accounts that have queues."""
 
 from botocore.exceptions import ClientError
-from support.fleet import wait
+from support.fleet import one_cell, wait
 
 
+@one_cell
 def test_a_deletion_waits_for_the_cell_and_spares_queued_messages(fleet):
     account = fleet.account("a")
     sqs, home = account.client("sqs"), account.cell()

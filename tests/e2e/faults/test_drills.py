@@ -2,7 +2,7 @@
 
 import pytest
 from support.drills import drill
-from support.fleet import dev_options
+from support.fleet import dev_options, one_cell
 
 pytestmark = pytest.mark.load
 
@@ -14,10 +14,12 @@ def power_cuts(fleet, options):
     assert process.returncode == 0, process.stderr
 
 
+@one_cell
 def test_acknowledged_objects_survive_killed_processes(fleet):
     drill(fleet, "chaos --short --pause-max 30")
 
 
+@one_cell
 def test_racers_have_exactly_one_winner_while_leaders_die(fleet):
     drill(fleet, "racers --kill-leader --rounds 1")
 

@@ -40,7 +40,7 @@ bulkhead() {
 }
 """
 START_FLEET = """
-bulkhead dev up --blueprints "$TEST_BLUEPRINTS" >/dev/null
+bulkhead dev up --blueprints "$TEST_BLUEPRINTS" {options} >/dev/null
 . .bulkhead/dev.env
 """
 PRELOAD_AWS = """
@@ -101,7 +101,8 @@ def test_guide(page, fleet, scratch):
     for program in CLIENT.findall("\n".join(steps)):
         require(program)
     if not any("bulkhead dev up" in step for step in steps):
-        steps.insert(0, START_FLEET)
+        # A tenant's account is in one cell.
+        steps.insert(0, START_FLEET.format(options="--one-cell" if page.parent.name == "tenants" else ""))
     if sum(step.count("aws ") for step in steps) > 1:
         steps.insert(0, PRELOAD_AWS)
     script = scratch / "guide.sh"

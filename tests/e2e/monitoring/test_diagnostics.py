@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from support.fleet import dev_options
+from support.fleet import dev_options, one_cell
 from support.tools import REPOSITORY
 
 pytestmark = dev_options("--tls")
@@ -18,10 +18,12 @@ def prometheus():
     return process.stdout.strip()
 
 
+@one_cell
 def test_access_logs_arrive_in_s3s_format_also_after_a_crash(fleet):
     fleet.script("monitoring", "access_logs")
 
 
+@one_cell
 def test_an_operator_finds_who_deleted_an_object_and_stops_the_key(fleet):
     fleet.script("monitoring", "audit")
 

@@ -6,7 +6,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
-from support.fleet import set_table_keys, wait
+from support.fleet import one_cell, set_table_keys, wait
 from support.processes import processes, wait_until_ready
 
 
@@ -42,6 +42,7 @@ def processes_per_trace(collector):
     return [Counter(service for service, _, _ in senders) for senders in traces.values()]
 
 
+@one_cell
 def test_one_trace_spans_router_leader_and_replicas(collector, fleet, account):
     [router] = processes(fleet, role="router")
     traced = [router, *processes(fleet, cell=account.cell())]

@@ -11,7 +11,7 @@ import pytest
 from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.exceptions import ClientError
-from support.fleet import NEAR, read, wait
+from support.fleet import NEAR, one_cell, read, wait
 from support.identities import create_user
 from support.policies import SECRET, allow, deny, policy
 from support.sessions import connect, credentials, keys_of
@@ -225,6 +225,7 @@ def check_deleted_objects(tenant, other):
     equal([fetch(url, {}).status for url in (link, f"{link}&undo-log")], [200, 403])
 
 
+@one_cell
 def test_tenants_see_denial_reasons_usage_and_deleted_objects(fleet):
     tenant, *others = (fleet.account(name) for name in ("team-a", "team-b", "team-c"))
     wait("the undo log", lambda: fleet.json("account", "undo-log", tenant.id)["days"])

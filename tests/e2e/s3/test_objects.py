@@ -9,7 +9,7 @@ import subprocess
 import pytest
 import urllib3
 from support.errors import error
-from support.fleet import moment, read, reserve_ports, wait
+from support.fleet import moment, one_cell, read, reserve_ports, wait
 from support.sessions import connect
 from support.tools import CLIENTS, require, run_tool
 
@@ -119,6 +119,7 @@ def test_every_kind_of_write_sets_a_storage_class(account):
     )
 
 
+@one_cell
 def test_a_transition_changes_only_the_storage_class(account):
     s3, fleet, at = account.s3, account.fleet, {"Bucket": "cooling"}
     account.bucket("cooling", versions=True)

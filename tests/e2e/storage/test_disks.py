@@ -5,7 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from support.fleet import blueprint, wait
+from support.fleet import blueprint, one_cell, wait
 from support.signals import metrics
 from support.storage import SHARED_DEVICE, mount
 
@@ -68,6 +68,7 @@ def check_refusals(fleet, node, other_node, used):
     assert "in service" in fleet.fails("disk", "replace", node, used, SHARED_DEVICE, "--lost")
 
 
+@one_cell
 @small_extents
 def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     account = fleet.account("a")
@@ -122,6 +123,7 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     assert all(disk["chunks"] > before[path]["chunks"] for path, disk in disks(fleet, node).items())
 
 
+@one_cell
 @small_extents
 def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     account = fleet.account("a")

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from support import dedup
-from support.fleet import DEADLINE_SECONDS, blueprint, read, wait
+from support.fleet import DEADLINE_SECONDS, blueprint, one_cell, read, wait
 from support.objects import Objects, data, place
 from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
 
@@ -92,6 +92,7 @@ def assert_readable(account, bodies):
             assert found == body[first : first + 1000], f"{key} at {first}: {found[:40]}"
 
 
+@one_cell
 @coded
 def test_coded_data_survives_four_lost_disks_or_an_az_and_a_disk(fleet):
     account = fleet.account("a")

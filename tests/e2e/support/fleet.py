@@ -39,6 +39,8 @@ SESSION_LOCK = threading.Lock()
 
 blueprint = pytest.mark.blueprint
 dev_options = pytest.mark.dev_options
+# An idle cell uses CPU time too, so tests that never use a second cell do without it.
+one_cell = dev_options("--one-cell")
 
 
 class CommandFailed(Exception):

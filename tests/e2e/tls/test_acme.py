@@ -23,7 +23,7 @@ from support.acme_servers import (
     proxy_to,
     sign,
 )
-from support.fleet import DEADLINE_SECONDS, wait
+from support.fleet import DEADLINE_SECONDS, one_cell, wait
 
 
 class Router:
@@ -102,6 +102,7 @@ def call(fleet, state_id, token=None, **swap):
         return response.status, json.loads(response.read() or "{}").get("sealed")
 
 
+@one_cell
 def test_six_routers_share_one_order_from_pebble(fleet):
     with Site(fleet) as site:
         ca, names = Pebble(site), ("a.test", "b.test")
@@ -141,6 +142,7 @@ def test_six_routers_share_one_order_from_pebble(fleet):
         assert ca.orders() == 1
 
 
+@one_cell
 def test_acme_renewals_and_rate_limits(fleet):
     with Site(fleet) as site:
         ca = MockCa(site)

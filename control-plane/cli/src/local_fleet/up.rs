@@ -100,8 +100,9 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     fleet.control_plane_ready().await?;
     let api = fleet.connect()?;
-    let mut cells = stamp_cells(&api, wanted.blueprint.as_deref()).await?;
-    // Waits only for the nodes of these two cells: others may have failed, or are being removed.
+    let names = if wanted.one_cell { &CELLS[..1] } else { &CELLS[..] };
+    let mut cells = stamp_cells(&api, names, wanted.blueprint.as_deref()).await?;
+    // Waits only for the nodes of these cells: others may have failed, or are being removed.
     let nodes: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
     for run in fleet.cell_processes()? {
         if let Some(admin) = run.addresses.get("admin").filter(|admin| nodes.contains(admin)) {
@@ -109,7 +110,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
         }
     }
     if upgrade::is_new(&fleet.layout)? {
-        cells = fleet.upgrade(&api, cells).await?;
+        cells = fleet.upgrade(&api, names, cells).await?;
     }
     let account::DevAccount { credentials, is_suspended } = account::prepare(&fleet.layout, &api).await?;
     fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
@@ -160,6 +161,11 @@ pub struct UpOptions {
     /// Directory containing blueprint files. Default: `./blueprints` if present, otherwise the built-in blueprints.
     #[arg(long)]
     pub blueprints: Option<PathBuf>,
+    /// Create only the cell c1, which saves CPU time and memory.
+    ///
+    /// Moves and drills need a second cell. To add it later, run the command without this option.
+    #[arg(long)]
+    pub one_cell: bool,
     /// Skip the load test that certifies new cells. For testing only.
     ///
     /// The certificates of these cells are shown as WAIVED. The fleet remembers this option until you specify --certified.
@@ -250,7 +256,7 @@ impl Fleet {
     }
 
     /// Upgrades the fleet to this build and returns the updated cells.
-    async fn upgrade(&self, api: &Connection, cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
+    async fn upgrade(&self, api: &Connection, names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
         // A control plane from before rollouts cannot lead one, so it is upgraded first.
         if !api.offers(&rollouts::STATUS.call).await? {
             for one in self.layout.control_planes() {
@@ -266,7 +272,7 @@ impl Fleet {
         // A cell that was closed for its build opens within seconds. One that stays closed is shown with its reason.
         let deadline = self.env.clock.now() + USAGE_FRESH;
         loop {
-            let cells = stamp_cells(api, None).await?;
+            let cells = stamp_cells(api, names, None).await?;
             if cells.iter().all(is_open) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
@@ -379,8 +385,8 @@ async fn blueprint_of_cells(api: &Connection, wanted: Option<&str>) -> Result<St
     }
 }
 
-/// Stamps both cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
-async fn stamp_cells(api: &Connection, wanted: Option<&str>) -> Result<Vec<Cell>, CliError> {
+/// Stamps the cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
+async fn stamp_cells(api: &Connection, names: &[&str], wanted: Option<&str>) -> Result<Vec<Cell>, CliError> {
     let blueprint = blueprint_of_cells(api, wanted).await?;
     let stamp = async |name: &str| -> Result<Cell, CliError> {
         let known: Result<Cell, CliError> = api.call(cells::SHOW.of(&name)).await;
@@ -398,9 +404,7 @@ async fn stamp_cells(api: &Connection, wanted: Option<&str>) -> Result<Vec<Cell>
         crate::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;
         api.call(cells::SHOW.of(&name)).await
     };
-    let [first, second] = CELLS;
-    let (first, second) = futures::future::try_join(stamp(first), stamp(second)).await?;
-    Ok(vec![first, second])
+    futures::future::try_join_all(names.iter().map(|name| stamp(name))).await
 }
 
 /// The JSON output of `dev up`.
@@ -440,13 +444,14 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: C
     let dns = dns::hint(layout);
     let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
     let people = format!(
-        "Bulkhead is up: {}, one router, cells {}.\n{}\n  \
+        "Bulkhead is up: {}, one router, {} {}.\n{}\n  \
          endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
          Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
          {over_tls}{dns}To list the fleet's processes:\n  bulkhead --data {} node list\n\n\
          To open the web console:\n  {}\n{warnings}",
         if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
-        CELLS.join(" and "),
+        if cells.len() == 1 { "cell" } else { "cells" },
+        cells.iter().map(|cell| cell.cell.as_str()).collect::<Vec<_>>().join(" and "),
         certified(cells),
         credentials.access_key_id,
         credentials.secret_access_key,
