@@ -84,11 +84,11 @@ mutants: needs ## plant each bug of tests/mutants/list in a copy of the tree; th
 
 verify: verify-rust verify-scripts terraform ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
 
-# With a low priority, these use the CPU time that tests leave.
+# With the lowest priority, these use only the CPU time that tests leave.
 verify-rust: needs
 	@$(STAGE)-format cargo fmt --all --check
-	@$(STAGE)-clippy nice -n 19 cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
-	@RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc nice -n 19 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
+	@$(STAGE)-clippy chrt --idle 0 cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
+	@RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc chrt --idle 0 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
 
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
