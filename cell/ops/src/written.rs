@@ -158,9 +158,11 @@ impl Destination<'_> {
     }
 
     /// Other accounts' uploads are not deduplicated, because their speed would reveal which data the owner has.
+    /// Archive manifests are not either, because one damaged chunk would make all similar archives unreadable.
     fn deduplicates(self, len: Option<u64>) -> Result<bool, OpError> {
         Ok(dedup::applies(self.cell, &self.target.bucket, self.key, len)?
             && self.caller.is_of(self.target.bucket.owner)
+            && !self.target.place().key.ends_with(bulkhead_pieces::MANIFEST_SUFFIX)
             && dedup::least_weight(len) < self.weight_max())
     }
 

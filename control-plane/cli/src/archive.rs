@@ -7,7 +7,7 @@ use crate::{
     tenant::{S3Options, Session, stream},
 };
 use bulkhead_archive::{
-    self as archive, Archive, Change, Error, Url,
+    self as archive, Archive, Change, Error, Scope, Url,
     manifest::{Entry, Totals},
 };
 use bulkhead_model::{
@@ -67,6 +67,8 @@ pub enum Command {
         other: PathBuf,
     },
     /// Download every file of an archive and check its hash.
+    ///
+    /// Also fails if the archive lacks files that could not be read when it was created.
     #[command(after_help = "Example: bulkhead archive verify s3://backups/site/monday")]
     Verify(Target),
     /// Delete an archive.
@@ -79,6 +81,9 @@ pub enum Command {
         /// Delete an unfinished archive, with every object and upload under NAME/.
         #[arg(long)]
         unfinished: bool,
+        /// Delete every object and upload under NAME/ without reading the archive manifest, which may be damaged.
+        #[arg(long, conflicts_with = "unfinished")]
+        force: bool,
         #[command(flatten)]
         yes: Yes,
     },
@@ -107,9 +112,15 @@ impl Command {
                 s3.run(url, None, move |session| diff(session, &other, json)).await
             }
             Self::Verify(Target { url, s3 }) => s3.run(url, Some("Verifying"), verify).await,
-            Self::Delete { target: Target { url, s3 }, unfinished, yes } => {
-                yes.ask(&format!("This deletes the archive {url} and its files."))?;
-                s3.run(url, Some("Deleting"), move |session| delete(session, unfinished)).await
+            Self::Delete { target: Target { url, s3 }, unfinished, force, yes } => {
+                let scope = match (unfinished, force) {
+                    (_, true) => Scope::Forced,
+                    (true, false) => Scope::Unfinished,
+                    (false, false) => Scope::Listed,
+                };
+                let objects = if scope == Scope::Listed { "its files" } else { "every object under its prefix" };
+                yes.ask(&format!("This deletes the archive {url} and {objects}."))?;
+                s3.run(url, Some("Deleting"), move |session| delete(session, scope)).await
             }
         }
     }
@@ -204,8 +215,8 @@ fn verify(session: &Session) -> Result<Output, Error> {
     Ok(session.output(format!("Verified {} in {}.\n", amount(totals), session.url), totals))
 }
 
-fn delete(session: &Session, unfinished: bool) -> Result<Output, Error> {
-    let deleted = archive::delete(&session.bucket, &session.url.path, unfinished)?;
+fn delete(session: &Session, scope: Scope) -> Result<Output, Error> {
+    let deleted = archive::delete(&session.bucket, &session.url.path, scope)?;
     let mut text = format!("Deleted {}.\n", session.url);
     if deleted.versions_remain {
         text += "The bucket has versioning, so the files remain as old versions until a lifecycle rule expires them.\n";

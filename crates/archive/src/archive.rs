@@ -1,7 +1,7 @@
 //! Finds archives, and reads their manifests and files.
 
 use crate::{
-    Bucket, Error, Result,
+    Bucket, Error, RawPath, Result,
     bucket::etag,
     limits::{ARCHIVES_LISTED_MAX, HEADER_BYTES_MAX},
     manifest::{self, Entry, Header, Kind, Summary, Totals},
@@ -37,7 +37,7 @@ impl Head {
         let (response, size) = match bucket.range(&name.manifest(), 0..HEADER_BYTES_MAX) {
             Err(error) if error.is(&["NoSuchKey"]) => return Ok(None),
             Err(error) if error.is(&["InvalidRange"]) => return Err(Error::Manifest("the object is empty".into())),
-            other => other?,
+            other => other.map_err(|error| error.in_manifest(bucket.url(&name.0)))?,
         };
         let (header, header_len) = Header::parse(response.body())?;
         Ok(Some(Self { name: name.clone(), header, header_len, etag: etag(&response)?, size }))
@@ -45,20 +45,6 @@ impl Head {
 
     pub fn get(bucket: &Bucket, name: &str) -> Result<Self> {
         Self::find(bucket, &Name::new(name)?)?.ok_or_else(|| Error::NoArchive(bucket.url(name)))
-    }
-
-    /// An unfinished archive has no list of its objects, so they cannot be told from those of an archive below it.
-    pub fn refuse_nested(&self, bucket: &Bucket) -> Result<()> {
-        bucket.listing(&self.name.prefix()).items().try_for_each(|object| {
-            match object?.key.strip_suffix(MANIFEST_SUFFIX) {
-                Some(inner) => Err(Error::Conflict(format!(
-                    "the unfinished archive {} contains the archive {}; delete the inner archive first",
-                    bucket.url(&self.name.0),
-                    bucket.url(inner)
-                ))),
-                None => Ok(()),
-            }
-        })
     }
 }
 
@@ -85,10 +71,11 @@ impl<'b> Archive<'b> {
             )));
         };
         let (mut lines, mut digest) = (tempfile::tempfile().map_err(Error::Scratch)?, Sha256::new());
-        bucket.download(&head.name.manifest(), head.header_len, head.size, &mut |bytes| {
+        let downloaded = bucket.download(&head.name.manifest(), head.header_len, head.size, &mut |bytes| {
             digest.update(bytes);
             lines.write_all(bytes).map_err(Error::Scratch)
-        })?;
+        });
+        downloaded.map_err(|error| error.in_manifest(bucket.url(&head.name.0)))?;
         manifest::check_digest(&summary, digest)?;
         Ok(Self { bucket, head, summary, lines })
     }
@@ -106,7 +93,7 @@ impl<'b> Archive<'b> {
     /// Downloads every file and checks its hash. Returns the totals of the intact files.
     pub fn verify(&self) -> Result<Totals> {
         let (monitor, mut totals) = (&self.bucket.monitor, Totals::default());
-        self.warn_if_incomplete();
+        self.report_gaps(|_| true)?;
         monitor.total.add(self.summary.totals.bytes);
         let check = |files: Vec<Entry>| {
             let (fetched, mut intact) = (self.prefetch(files.iter())?, Vec::new());
@@ -123,13 +110,39 @@ impl<'b> Archive<'b> {
         Ok(totals)
     }
 
-    pub(crate) fn warn_if_incomplete(&self) {
-        if self.summary.problem_count > 0 {
-            let files = count(self.summary.problem_count, "file");
-            self.bucket
-                .monitor
-                .note(&format!("Warning: {files} changed or could not be read when this archive was created."));
+    /// Reports the selected paths that `create` could not read as problems, and warns of files that changed meanwhile.
+    pub(crate) fn report_gaps(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
+        let Summary { problem_count, unreadable, .. } = &self.summary;
+        let monitor = &self.bucket.monitor;
+        if *problem_count == 0 {
+            return Ok(());
         }
+
+        let mut changed_count = 0;
+        for entry in self.entries()? {
+            let entry = entry?;
+            changed_count += u64::from(entry.was_changing());
+            if entry.was_changing() && is_selected(&entry.path) {
+                monitor.note(&format!("Warning: {} changed while it was archived.", entry.path));
+            }
+        }
+        for path in unreadable.iter().filter(|path| is_selected(path)) {
+            monitor.problem(
+                path,
+                &"the contents are missing, because they could not be read when the archive was created",
+            );
+        }
+
+        // Any selection may include a path that is not listed.
+        let unlisted = problem_count.saturating_sub(changed_count + unreadable.len() as u64);
+        if unlisted > 0 {
+            let message = format!(
+                "the archive lacks {} that it does not list, because reading failed when it was created",
+                count(unlisted, "path")
+            );
+            monitor.problem(&self.bucket.url(&self.head.name.0), &message);
+        }
+        Ok(())
     }
 
     /// Fetches the files of a batch in one request, by key. [`Self::read`] retries those that fail, and reports the error.
@@ -172,7 +185,7 @@ pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>
     let inspect = |name: Name| -> Result<_> {
         let Some(Head { header, .. }) = Head::find(bucket, &name)? else { return Ok(None) };
         let is_damaged = match header.summary.as_ref().and_then(|summary| summary.first_file.as_ref()) {
-            Some((key, etag)) => bucket.etag(&(name.prefix() + key))?.as_ref() != Some(etag),
+            Some((key, etag)) => !bucket.etag(&(name.prefix() + key))?.is_some_and(|found| may_be_same(&found, etag)),
             None => false,
         };
         Ok(Some((header, is_damaged)))
@@ -189,6 +202,11 @@ pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>
     })?;
     found.sort_by_key(|(_, header, _)| header.started);
     Ok(found)
+}
+
+/// Whether objects with these ETags can have the same contents. Copying a multipart object onto itself changes its ETag.
+fn may_be_same(etag: &str, other: &str) -> bool {
+    etag == other || etag.contains('-') || other.contains('-')
 }
 
 fn search(bucket: &Bucket, prefix: &str, names: &mut BTreeSet<String>) -> Result<()> {

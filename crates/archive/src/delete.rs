@@ -1,18 +1,21 @@
-//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version, so replaced objects and locked versions remain.
+//! Deletes an archive. Every deletion is conditional on an ETag and specifies no version, so objects with other contents and locked versions remain.
 //!
 //! The archive manifest is deleted last, so that an interrupted deletion can be run again.
 
 use crate::{
-    Archive, Bucket, Error, Result,
+    Archive, Bucket, Error, RawPath, Result,
     archive::Head,
     bucket::{header, md5},
     create::claim,
+    manifest::Entry,
+    names::Name,
     pipeline::{batches, in_order},
 };
-use bulkhead_s3_client::responses::S3Error;
+use bulkhead_s3_client::responses::{Entry as Listed, S3Error};
 use http::Method;
 use quick_xml::escape::escape;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Serialize)]
 pub struct Deleted {
@@ -22,36 +25,92 @@ pub struct Deleted {
     pub other_objects_remain: bool,
 }
 
-pub fn delete(bucket: &Bucket, name: &str, unfinished: bool) -> Result<Deleted> {
-    let head = Head::get(bucket, name)?;
-    let (name, mut etag) = (head.name.clone(), head.etag.clone());
-    if !unfinished {
-        let archive = Archive::load(bucket, head)?;
-        archive.entries()?.try_for_each(|entry| entry.map(drop))?;
-        bucket.monitor.total.add(archive.summary.totals.bytes);
-        let mut files = archive.files()?.map(|file| file.map(|file| (name.key(&file.path), file.etag, file.size)));
-        // `list` recognises an interrupted deletion by the first file, so no other may be deleted before it.
-        remove(bucket, files.by_ref().take(1))?;
-        remove(bucket, files)?;
-    } else if head.header.summary.is_some() {
-        return Err(Error::Conflict(format!(
-            "the archive {} is finished; to delete it, omit --unfinished",
-            bucket.url(&name.0)
-        )));
-    } else {
-        // A `create` that is still running must not finish with files missing.
-        etag = claim::take(bucket, &name, head.header.directory.clone(), Some(&head))?.etag;
-        for upload in bucket.uploads(&name.prefix()).items() {
-            upload.and_then(|upload| bucket.abort(&upload.key, &upload.upload_id))?;
+/// What a deletion may remove.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The objects that the archive manifest lists.
+    Listed,
+    /// Everything under the prefix of an unfinished archive.
+    Unfinished,
+    /// Everything under the prefix, without reading the archive manifest.
+    Forced,
+}
+
+pub fn delete(bucket: &Bucket, name: &str, scope: Scope) -> Result<Deleted> {
+    let archive_name = Name::new(name)?;
+    let etag = match scope {
+        Scope::Listed => remove_listed(&Archive::open(bucket, name)?)?,
+        Scope::Unfinished => {
+            let head = Head::get(bucket, name)?;
+            if head.header.summary.is_some() {
+                let url = bucket.url(&archive_name.0);
+                return Err(Error::Conflict(format!("the archive {url} is finished; to delete it, omit --unfinished")));
+            }
+            remove_prefix(bucket, &archive_name, head.header.directory, &head.etag)?
         }
-        let objects = bucket.listing(&name.prefix()).items();
-        remove(bucket, objects.map(|object| object.map(|object| (object.key, object.e_tag, object.size))))?;
-    }
-    let versions_remain = match bucket.call(Method::DELETE, &name.manifest()).expecting(Some(&etag)).send() {
+        Scope::Forced => {
+            let etag = bucket.etag(&archive_name.manifest())?.ok_or_else(|| Error::NoArchive(bucket.url(name)))?;
+            remove_prefix(bucket, &archive_name, RawPath::default(), &etag)?
+        }
+    };
+
+    let versions_remain = match bucket.call(Method::DELETE, &archive_name.manifest()).expecting(Some(&etag)).send() {
         Err(error) if error.is(&["NoSuchKey"]) => false,
         response => header(&response?, "x-amz-delete-marker") == Some("true"),
     };
-    Ok(Deleted { versions_remain, other_objects_remain: !bucket.is_empty(&name.prefix())? })
+    Ok(Deleted { versions_remain, other_objects_remain: !bucket.is_empty(&archive_name.prefix())? })
+}
+
+/// Returns the ETag of the archive manifest.
+fn remove_listed(archive: &Archive<'_>) -> Result<String> {
+    archive.entries()?.try_for_each(|entry| entry.map(drop))?;
+    archive.bucket.monitor.total.add(archive.summary.totals.bytes);
+
+    // `list` recognises an interrupted deletion by the first file, so no other may be deleted before it.
+    let mut files = archive.files()?;
+    files.by_ref().take(1).try_for_each(|first| remove_files(archive, &[first?]))?;
+    in_order(batches(files, |_| 0), |batch| remove_files(archive, &batch), Ok)?;
+    Ok(archive.head.etag.clone())
+}
+
+/// An object with another ETag is removed too if it still has the file's contents.
+fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
+    let bucket = archive.bucket;
+    let key_of = |file: &Entry| archive.head.name.key(&file.path);
+    let replaced = remove(bucket, files.iter().map(|file| (key_of(file), file.etag.clone())))?;
+
+    for file in files {
+        let key = key_of(file);
+        if !replaced.contains(&key) {
+            bucket.monitor.done.add(file.size);
+        } else if let Some(etag) = etag_if_unchanged(archive, file, &key)? {
+            remove(bucket, [(key, etag)])?;
+        }
+    }
+    Ok(())
+}
+
+/// The current ETag of a file's object, if this client can read the object and finds the file's contents.
+fn etag_if_unchanged(archive: &Archive<'_>, file: &Entry, key: &str) -> Result<Option<String>> {
+    let compare = |etag| archive.read(file, &BTreeMap::new(), &mut |_| Ok(())).map(|()| etag);
+    match archive.bucket.etag(key).and_then(compare) {
+        Err(error @ (Error::Content | Error::Refused { status: ..500, .. })) if error.concerns_one_file() => Ok(None),
+        other => other,
+    }
+}
+
+/// Returns the ETag of the claim that has replaced the archive manifest.
+fn remove_prefix(bucket: &Bucket, name: &Name, directory: RawPath, etag: &str) -> Result<String> {
+    // A `create` that is still running must not finish with files missing.
+    let claim = claim::take(bucket, name, directory, Some(etag))?;
+    claim::abort_uploads(bucket, &claim)?;
+
+    let remove_batch = |objects: Vec<Listed>| {
+        bucket.monitor.done.add(objects.iter().map(|object| object.size).sum());
+        remove(bucket, objects.into_iter().map(|object| (object.key, object.e_tag))).map(drop)
+    };
+    in_order(batches(bucket.listing(&name.prefix()).items(), |_| 0), remove_batch, Ok)?;
+    Ok(claim.etag)
 }
 
 #[derive(Deserialize)]
@@ -60,23 +119,24 @@ struct DeleteResult {
     errors: Vec<S3Error>,
 }
 
-/// Takes the key, ETag and size of each object.
-fn remove(bucket: &Bucket, objects: impl Iterator<Item = Result<(String, String, u64)>>) -> Result<()> {
-    let send = |batch: Vec<(String, String, u64)>| {
-        let object = |(key, etag, _): &(String, String, u64)| {
-            format!("<Object><Key>{}</Key><ETag>\"{etag}\"</ETag></Object>", escape(key))
-        };
-        let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", batch.iter().map(object).collect::<String>());
-        let call = bucket.call(Method::POST, "").query("delete", "").content_md5(md5(body.as_bytes())).body(body);
-        let DeleteResult { errors } = call.document("DeleteResult")?;
-        batch.iter().for_each(|(_, _, size)| bucket.monitor.done.add(*size));
-        match errors.into_iter().find(|error| !["NoSuchKey", "PreconditionFailed"].contains(&error.code.as_str())) {
-            Some(S3Error { key, code, message, .. }) => Err(Error::Conflict(format!(
+/// Deletes the objects with these keys and ETags in one request. Returns the keys of those that have another ETag.
+fn remove(bucket: &Bucket, objects: impl IntoIterator<Item = (String, String)>) -> Result<BTreeSet<String>> {
+    let element =
+        |(key, etag): (String, String)| format!("<Object><Key>{}</Key><ETag>\"{etag}\"</ETag></Object>", escape(&key));
+    let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.into_iter().map(element).collect::<String>());
+    let call = bucket.call(Method::POST, "").query("delete", "").content_md5(md5(body.as_bytes())).body(body);
+    let DeleteResult { errors } = call.document("DeleteResult")?;
+
+    let mut replaced = BTreeSet::new();
+    for S3Error { key, code, message, .. } in errors {
+        if code == "PreconditionFailed" {
+            replaced.insert(key);
+        } else if code != "NoSuchKey" {
+            return Err(Error::Conflict(format!(
                 "cannot delete {} ({code}: {message}); the archive may be partly deleted, so run the command again",
                 bucket.url(&key)
-            ))),
-            None => Ok(()),
+            )));
         }
-    };
-    in_order(batches(objects, |_| 0), send, Ok)
+    }
+    Ok(replaced)
 }

@@ -43,8 +43,10 @@ pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: Report<'_
 
 fn compare(pair: (Option<Entry>, Option<Entry>)) -> Option<Change> {
     // A directory's time only repeats the changes of its entries.
-    let metadata =
-        |entry: &Entry| (entry.mode, entry.uid, entry.gid, (entry.kind != Kind::Directory).then_some(entry.mtime));
+    let metadata = |entry: &Entry| {
+        let mtime = (entry.kind != Kind::Directory).then_some(entry.mtime);
+        (entry.mode, entry.uid, entry.gid, mtime, entry.acl.clone(), entry.default_acl.clone())
+    };
     let (entry, change) = match pair {
         (None, new) => (new?, "added"),
         (Some(old), None) => (old, "removed"),

@@ -23,6 +23,11 @@ pub enum Error {
     Response(&'static str),
     #[error("the archive manifest is invalid: {0}")]
     Manifest(String),
+    #[error(
+        "cannot read the manifest of {url}: {source}. If the manifest is damaged, download the files with `aws s3 cp \
+         --recursive {url}/ DIRECTORY`, or delete the archive with `bulkhead archive delete --force`"
+    )]
+    UnreadableManifest { url: String, source: Box<Error> },
     #[error("the object does not have the expected contents; it was replaced or is damaged")]
     Content,
     #[error("cannot open the directory {}: {source}", path.display())]
@@ -45,10 +50,18 @@ impl Error {
         matches!(self, Self::Refused { code, .. } if codes.contains(&code.as_str()))
     }
 
+    /// Adds advice to an error that damage to an archive manifest can cause.
+    pub(crate) fn in_manifest(self, url: String) -> Self {
+        if self.concerns_one_file() && !matches!(self, Self::Refused { status: ..500, .. }) {
+            return Self::UnreadableManifest { url, source: self.into() };
+        }
+        self
+    }
+
     /// Whether other files may succeed after this error.
     pub(crate) fn concerns_one_file(&self) -> bool {
         match self {
-            Self::Content => true,
+            Self::Content | Self::UnreadableManifest { .. } => true,
             Self::File(error) => error.kind() != io::ErrorKind::StorageFull,
             Self::Refused { status, .. } => *status != 503 && !self.is(&["ExpiredToken", "InvalidAccessKeyId"]),
             // The server closes the connection if it finds damage after the response has started.
@@ -67,6 +80,7 @@ impl Error {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Usage(_) => "usage",
+            Self::UnreadableManifest { source, .. } => source.code(),
             Self::Connection { source, .. } if source.certainly_not_sent() => "unreachable",
             Self::Connection { .. } => "no_response",
             Self::Refused { status: 403, .. } => "unauthorized",

@@ -3,6 +3,7 @@
 //! All functions block, and must run on a blocking thread of a tokio runtime. Directories and archive manifests are processed as sorted streams, so memory use
 //! does not depend on the number of files.
 
+mod acl;
 mod archive;
 mod bucket;
 mod create;
@@ -15,6 +16,7 @@ mod error;
 pub mod fuzz;
 mod limits;
 pub mod manifest;
+mod metadata;
 mod monitor;
 mod names;
 mod objects;
@@ -26,7 +28,7 @@ mod tree;
 pub use archive::{Archive, list};
 pub use bucket::Bucket;
 pub use create::{Created, create};
-pub use delete::{Deleted, delete};
+pub use delete::{Deleted, Scope, delete};
 pub use diff::{Change, diff_archives, diff_directory};
 pub use error::{Error, Result};
 pub use monitor::{Monitor, Problems};

@@ -29,6 +29,8 @@ pub const COPY_ROUNDS_MAX: u32 = 12;
 pub const KEY_BYTES_MAX: usize = 1_024;
 pub const NAME_BYTES_MAX: usize = 512;
 pub const PATH_BYTES_MAX: usize = 32 << 10;
+/// An ACL of about 500 users and groups, the most that ext4 stores.
+pub const ACL_BYTES_MAX: usize = 4 << 10;
 /// A line of an archive manifest. Escaping can triple the size of a path.
 pub const LINE_BYTES_MAX: u64 = 4 * PATH_BYTES_MAX as u64;
 pub const HEADER_BYTES_MAX: u64 = 16 << 10;

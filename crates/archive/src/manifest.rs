@@ -4,6 +4,7 @@
 
 use crate::{
     Error, RawPath, Result,
+    acl::Acl,
     limits::{LINE_BYTES_MAX, PATH_BYTES_MAX},
     names::is_relative,
 };
@@ -25,6 +26,9 @@ pub struct Header {
     pub id: String,
     pub started: Timestamp,
     pub directory: RawPath,
+    /// Entries record their ACLs. Earlier clients omitted them.
+    #[serde(default)]
+    pub has_acls: bool,
     /// `None` until the archive is finished.
     pub summary: Option<Summary>,
 }
@@ -35,6 +39,9 @@ pub struct Summary {
     pub totals: Totals,
     /// Files that could not be read, or changed while they were read.
     pub problem_count: u64,
+    /// The first paths that could not be read, as many as fit in the header.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreadable: Vec<RawPath>,
     /// The digest of all lines after the header.
     pub sha256: String,
     /// The relative key and the ETag of the first file, with which a deletion begins.
@@ -83,6 +90,7 @@ pub struct Entry {
     /// Empty for the top directory. The paths of other directories end with a slash.
     pub path: RawPath,
     pub kind: Kind,
+    /// With an ACL, only the permissions that are safe without it.
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
@@ -103,12 +111,22 @@ pub struct Entry {
     /// The target of a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<RawPath>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) acl: Option<Acl>,
+    /// The ACL that new files in a directory inherit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) default_acl: Option<Acl>,
     /// The place of the line that the entry was read from, counted from the end of the header.
     #[serde(skip)]
     pub(crate) line: Range<u64>,
 }
 
 impl Entry {
+    /// The file changed while it was read.
+    pub(crate) fn was_changing(&self) -> bool {
+        self.kind == Kind::File && self.stamp.is_none()
+    }
+
     fn may_follow(&self, last: Option<&RawPath>) -> bool {
         let Self { path, kind, .. } = self;
         let is_placed = match last {

@@ -1,6 +1,6 @@
 //! Collects the progress and the problems of a command from its threads.
 
-use crate::{Result, limits::PROBLEMS_KEPT_MAX};
+use crate::{RawPath, Result, limits::PROBLEMS_KEPT_MAX};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::{
@@ -28,10 +28,19 @@ pub struct Problems {
     problems: Vec<Problem>,
 }
 
+impl Problems {
+    /// The first paths that the command has left out.
+    pub(crate) fn failed_paths(self) -> Vec<RawPath> {
+        self.problems.into_iter().filter(|problem| !problem.is_stored).map(|problem| problem.path.into()).collect()
+    }
+}
+
 #[derive(Debug, Clone, Serialize)]
 struct Problem {
     path: String,
     message: String,
+    #[serde(skip)]
+    is_stored: bool,
 }
 
 pub struct Monitor {
@@ -60,11 +69,21 @@ impl Monitor {
 
     /// The command continues, but will exit with an error.
     pub(crate) fn problem(&self, path: &dyn Display, message: &dyn Display) {
-        self.note(&format!("{path}: {message}"));
+        self.record(Problem { path: path.to_string(), message: message.to_string(), is_stored: false });
+    }
+
+    /// A problem with a file that is stored nevertheless.
+    pub(crate) fn changed_while_read(&self, path: &RawPath) {
+        let message = "the file changed while it was read, so its archived contents may be inconsistent".into();
+        self.record(Problem { path: path.to_string(), message, is_stored: true });
+    }
+
+    fn record(&self, problem: Problem) {
+        self.note(&format!("{}: {}", problem.path, problem.message));
         let mut all = self.problems.lock();
         all.problem_count += 1;
         if all.problems.len() < PROBLEMS_KEPT_MAX {
-            all.problems.push(Problem { path: path.to_string(), message: message.to_string() });
+            all.problems.push(problem);
         }
     }
 

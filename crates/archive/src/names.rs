@@ -4,6 +4,7 @@ use crate::{
     Error, Result,
     limits::{KEY_BYTES_MAX, NAME_BYTES_MAX},
 };
+pub use bulkhead_pieces::MANIFEST_SUFFIX;
 use serde::{Deserialize, Serialize};
 use std::{
     fmt::{self, Write as _},
@@ -12,7 +13,6 @@ use std::{
 
 /// Occurs in no archive's name, and in no key that is a file's path.
 const RESERVED: &str = ".bulkhead-";
-pub const MANIFEST_SUFFIX: &str = ".bulkhead-archive";
 
 /// `s3://BUCKET[/PATH]`.
 #[derive(Debug, Clone)]

@@ -9,35 +9,33 @@ use crate::{
     Archive, Error, RawPath, Result,
     limits::HOLE_BYTES,
     manifest::{Entry, Kind, Totals},
+    metadata::Metadata,
     pipeline::{batches, in_order},
     tree::{READ, Tree},
 };
 use bulkhead_pieces::is_zeros;
 use bytes::Bytes;
 use rustix::{
-    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid},
+    fs::{self, AtFlags, FileType, Mode, OFlags},
     io::Errno,
 };
 use std::{
     collections::BTreeMap,
     fs::File,
     io,
-    os::unix::{
-        ffi::OsStrExt as _,
-        fs::{FileExt as _, MetadataExt as _},
-    },
+    os::unix::{ffi::OsStrExt as _, fs::FileExt as _},
     path::{Component, Path, PathBuf},
 };
 use tempfile::TempDir;
-
-const SET_ID_BITS: u32 = 0o6000;
 
 /// Restores `paths` and everything below them, or the whole archive if there are none. Returns the totals of the restored files.
 pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Totals> {
     let paths: Vec<_> =
         if paths.is_empty() { vec![RawPath::default()] } else { paths.iter().map(|path| normalise(path)).collect() };
-    let is_selected = |entry: &Entry| paths.iter().any(|path| path.contains(&entry.path) || entry.path.contains(path));
-    let selected = || archive.entries().map(|all| all.filter(|entry| entry.as_ref().map_or(true, is_selected)));
+    let is_selected = |path: &RawPath| paths.iter().any(|wanted| wanted.contains(path) || path.contains(wanted));
+    let selected = || {
+        archive.entries().map(|all| all.filter(|entry| entry.as_ref().map_or(true, |entry| is_selected(&entry.path))))
+    };
     // This pass also validates the whole archive manifest before anything is written.
     let (monitor, mut missing) = (&archive.bucket.monitor, paths.clone());
     for entry in selected()? {
@@ -45,15 +43,15 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         monitor.total.add(entry.size);
         missing.retain(|path| path.0 != entry.path.trimmed());
     }
+    archive.report_gaps(is_selected)?;
     if let Some(path) = missing.first() {
         return Err(Error::Usage(format!(
             "the archive does not contain \"{path}\"; `bulkhead archive list --files` shows its paths"
         )));
     }
-    archive.warn_if_incomplete();
     let is_new = prepare_target(target, overwrite)?;
     let (tree, links) = (Tree::open(target)?, tempfile::tempdir().map_err(Error::Scratch)?);
-    let restore = Restore { archive, links, overwrite, is_root: rustix::process::geteuid().is_root() };
+    let restore = Restore { archive, links, overwrite, metadata: Metadata::new(archive) };
     let (mut ahead, mut behind, mut totals, mut open) = (tree.clone(), tree.clone(), Totals::default(), Vec::new());
     // An existing target keeps its own mode and owner.
     let entries = selected()?.skip(usize::from(!is_new));
@@ -111,7 +109,7 @@ struct Restore<'a> {
     /// Has a file for each group of hard links, which contains the path of a member once one is restored.
     links: TempDir,
     overwrite: bool,
-    is_root: bool,
+    metadata: Metadata<'a>,
 }
 
 impl Restore<'_> {
@@ -154,9 +152,10 @@ impl Restore<'_> {
 
     /// A file that cannot be compared is restored again.
     fn is_present(&self, tree: &mut Tree, entry: &Entry) -> bool {
-        let metadata = |of: &Entry| (of.size, of.mtime, of.mode, self.is_root.then_some((of.uid, of.gid)));
         (entry.kind, entry.link) == (Kind::File, None)
-            && tree.file(&entry.path).is_ok_and(|(_, found)| metadata(&found) == metadata(entry))
+            && tree
+                .file(&entry.path)
+                .is_ok_and(|(_, found)| found.size == entry.size && self.metadata.matches(&found, entry))
             && tree.hash(&entry.path).is_ok_and(|hash| hash == entry.blake3)
     }
 
@@ -164,15 +163,11 @@ impl Restore<'_> {
         self.replace(tree, &entry.path, |parent, name| {
             if let Some(target) = &entry.target {
                 fs::symlinkat(&target.0[..], parent, name)?;
-                if self.is_root {
-                    let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-                    self.owner_set(entry, fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW));
-                }
-                return Ok(fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?);
+                return self.metadata.restore_symlink(parent, name, entry);
             }
             if entry.kind == Kind::Fifo {
                 fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR, 0)?;
-                return self.set_metadata(&fs::openat(parent, name, READ, Mode::empty())?.into(), entry);
+                return self.metadata.restore(&fs::openat(parent, name, READ, Mode::empty())?.into(), entry);
             }
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let (file, mut offset) = (File::from(fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?), 0);
@@ -186,7 +181,7 @@ impl Restore<'_> {
                 }
                 Ok(())
             })?;
-            self.set_metadata(&file, entry)
+            self.metadata.restore(&file, entry)
         })
     }
 
@@ -230,29 +225,10 @@ impl Restore<'_> {
     /// Sets the metadata of the open directories that do not contain the next path.
     fn close(&self, tree: &mut Tree, open: &mut Vec<Entry>, next: Option<&RawPath>) -> Result<()> {
         while let Some(entry) = open.pop_if(|entry| !next.is_some_and(|next| entry.path.contains(next))) {
-            let set = tree.directory(&entry.path.0).and_then(|directory| self.set_metadata(&directory, &entry));
+            let set = tree.directory(&entry.path.0).and_then(|directory| self.metadata.restore(&directory, &entry));
             self.archive.bucket.monitor.tolerate(&entry.path, set)?;
         }
         Ok(())
-    }
-
-    fn set_metadata(&self, file: &File, entry: &Entry) -> Result<()> {
-        let (found, mut mode) = (file.metadata()?, entry.mode);
-        let chown = || fs::fchown(file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)));
-        let has_owner =
-            (found.uid(), found.gid()) == (entry.uid, entry.gid) || self.is_root && self.owner_set(entry, chown());
-        if !has_owner {
-            mode &= !SET_ID_BITS;
-        }
-        fs::fchmod(file, Mode::from_raw_mode(mode))?;
-        Ok(fs::futimens(file, &times(entry))?)
-    }
-
-    /// A file is kept even if its owner cannot be set, as in a container with few user ids.
-    fn owner_set(&self, entry: &Entry, result: Result<(), Errno>) -> bool {
-        let report =
-            |error: &Errno| self.archive.bucket.monitor.problem(&entry.path, &format!("cannot set the owner: {error}"));
-        result.inspect_err(report).is_ok()
     }
 }
 
@@ -275,9 +251,4 @@ fn make_directory(tree: &mut Tree, entry: &Entry) -> Result<()> {
         .into());
     }
     Ok(fs::fchmod(tree.directory(&entry.path.0)?, Mode::from_raw_mode(mode & entry.mode) | Mode::RWXU)?)
-}
-
-fn times(entry: &Entry) -> Timestamps {
-    let last_modification = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
-    Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification }
 }

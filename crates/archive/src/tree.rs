@@ -2,7 +2,7 @@
 //! `PATH_MAX`.
 
 use crate::{
-    Error, Monitor, RawPath, Result,
+    Error, Monitor, RawPath, Result, acl,
     limits::{COARSE_TICK_MS, FINE_TICK_MS, PATH_BYTES_MAX, SORTED_NAMES_MAX},
     manifest::{Entry, Kind},
 };
@@ -101,7 +101,7 @@ fn replaced() -> Error {
 /// The metadata of `name` in a directory, or of the open file itself if `name` is empty. `None` for sockets and devices.
 pub fn describe(at: &File, name: &[u8], path: &RawPath) -> Result<Option<Entry>> {
     let stat = fs::statx(at, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
-    let common = Entry {
+    let mut common = Entry {
         path: path.clone(),
         mode: u32::from(stat.stx_mode) & 0o7777,
         uid: stat.stx_uid,
@@ -113,6 +113,12 @@ pub fn describe(at: &File, name: &[u8], path: &RawPath) -> Result<Option<Entry>>
     if (kind == FileType::Directory) != matches!(path.0.last(), None | Some(b'/')) {
         return Err(replaced());
     }
+    if kind == FileType::Directory {
+        common.kind = Kind::Directory;
+    }
+    if matches!(kind, FileType::RegularFile | FileType::Directory | FileType::Fifo) {
+        acl::read(at, name, &mut common)?;
+    }
     Ok(Some(match kind {
         FileType::RegularFile => Entry {
             size: stat.stx_size,
@@ -120,7 +126,7 @@ pub fn describe(at: &File, name: &[u8], path: &RawPath) -> Result<Option<Entry>>
             link: (stat.stx_nlink > 1).then(|| (fs::makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_ino)),
             ..common
         },
-        FileType::Directory => Entry { kind: Kind::Directory, ..common },
+        FileType::Directory => common,
         FileType::Fifo => Entry { kind: Kind::Fifo, ..common },
         FileType::Symlink => {
             Entry { kind: Kind::Symlink, target: Some(RawPath(fs::readlinkat(at, name, [])?.into_bytes())), ..common }

@@ -11,3 +11,6 @@ pub mod limits;
 pub mod messages;
 
 pub use cut::{Fingerprint, FingerprintKey, PIECE_BYTES_MAX, PIECE_BYTES_MIN, cut, is_zeros};
+
+/// The key of an archive manifest ends with this. Cells do not deduplicate such objects.
+pub const MANIFEST_SUFFIX: &str = ".bulkhead-archive";

@@ -8,7 +8,7 @@ use crate::{
     archive::Head,
     bucket::{etag, md5},
     manifest::{self, FORMAT, Header},
-    names::Name,
+    names::{MANIFEST_SUFFIX, Name},
 };
 use http::Method;
 
@@ -28,20 +28,50 @@ pub fn begin(bucket: &Bucket, name: &Name, directory: RawPath) -> Result<Claim> 
             format!("{url} is an unfinished archive of {}", header.directory)
         }
         None if !bucket.is_empty(&name.prefix())? => format!("{url}/ already contains objects"),
-        Some(_) | None => return take(bucket, name, directory, head.as_ref()),
+        Some(_) | None => return take(bucket, name, directory, head.as_ref().map(|head| &*head.etag)),
     };
     Err(Error::Conflict(format!("{conflict}; choose another name")))
 }
 
-pub fn take(bucket: &Bucket, name: &Name, directory: RawPath, unfinished: Option<&Head>) -> Result<Claim> {
-    unfinished.map_or(Ok(()), |head| head.refuse_nested(bucket))?;
+/// `replaces` is the ETag of the existing archive manifest, if there is one.
+pub fn take(bucket: &Bucket, name: &Name, directory: RawPath, replaces: Option<&str>) -> Result<Claim> {
+    if replaces.is_some() {
+        refuse_nested(bucket, name)?;
+    }
     let (id, started) = (format!("{:032x}", bucket.env.rng.u128()), bucket.env.clock.wall());
-    let header = Header { bulkhead_archive: FORMAT, id, started, directory, summary: None };
+    let header = Header { bulkhead_archive: FORMAT, id, started, directory, has_acls: true, summary: None };
     let (key, body) = (name.manifest(), manifest::line(&header));
-    let put =
-        bucket.call(Method::PUT, &key).expecting(unfinished.map(|head| &*head.etag)).content_md5(md5(&body)).body(body);
+    let put = bucket.call(Method::PUT, &key).expecting(replaces).content_md5(md5(&body)).body(body);
     let etag = confirm(bucket, name, &header, put.send().and_then(|response| etag(&response)))?;
-    Ok(Claim { name: name.clone(), header, etag, is_resumed: unfinished.is_some() })
+    Ok(Claim { name: name.clone(), header, etag, is_resumed: replaces.is_some() })
+}
+
+/// Without the list of an archive's objects, they cannot be told from those of an archive below it.
+fn refuse_nested(bucket: &Bucket, name: &Name) -> Result<()> {
+    for object in bucket.listing(&name.prefix()).items() {
+        if let Some(inner) = object?.key.strip_suffix(MANIFEST_SUFFIX) {
+            return Err(Error::Conflict(format!(
+                "the archive {} contains the archive {}; delete the inner archive first",
+                bucket.url(&name.0),
+                bucket.url(inner)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Aborts the multipart uploads that earlier runs left, which would otherwise count against the quota forever.
+pub fn abort_uploads(bucket: &Bucket, claim: &Claim) -> Result<()> {
+    let manifest = claim.name.manifest();
+    let of_manifest =
+        bucket.uploads(&manifest).items().filter(|upload| !upload.as_ref().is_ok_and(|upload| upload.key != manifest));
+    for upload in bucket.uploads(&claim.name.prefix()).items().chain(of_manifest) {
+        let upload = upload?;
+        // The uploads of a later run are not leftovers.
+        require(bucket, &claim.name, &claim.header)?;
+        bucket.abort(&upload.key, &upload.upload_id)?;
+    }
+    Ok(())
 }
 
 /// Returns the ETag of a conditional write of `header`. The condition also fails if the write is a retry of one that succeeded.

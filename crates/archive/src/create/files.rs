@@ -197,10 +197,7 @@ impl Files<'_> {
         };
         if item.new.size != opened.size || has_changed(&file, &opened)? {
             item.new.stamp = None;
-            self.bucket.monitor.problem(
-                &opened.path,
-                &"the file changed while it was read, so its archived contents may be inconsistent",
-            );
+            self.bucket.monitor.changed_while_read(&opened.path);
         }
         Ok(small)
     }

@@ -68,6 +68,14 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
             })
         },
     )?;
+    if claim.is_resumed {
+        match claim::abort_uploads(bucket, &claim) {
+            Err(error) if error.is(&["AccessDenied"]) => {
+                monitor.note(&format!("Warning: uploads of the interrupted run may remain: {error}"));
+            }
+            aborted => aborted?,
+        }
+    }
     let totals = spool.publish(&files)?;
     let previous = files.previous.map(|head| bucket.url(&head.name.0));
     Ok(Created { totals, unchanged_files, sent_bytes: monitor.sent.get(), previous, resumed: claim.is_resumed })

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Error, Result,
-    limits::{REPEAT_BYTES_MIN, REPEATS_MAX},
+    limits::{HEADER_BYTES_MAX, REPEAT_BYTES_MIN, REPEATS_MAX},
     manifest::{self, Entry, Header, Kind, Summary, Totals},
 };
 use bulkhead_pieces::{
@@ -79,20 +79,34 @@ impl Spool {
     /// Finishes the archive.
     pub fn publish(mut self, files: &Files<'_>) -> Result<Totals> {
         let Files { bucket, claim, .. } = *files;
-        let (problem_count, sha256) = (bucket.monitor.problems().problem_count, hex::encode(self.digest.finalize()));
-        let first_file = self.first_file.map(|file| (claim.name.relative_key(&file.path), file.etag));
-        let header = Header {
-            summary: Some(Summary { totals: self.totals, problem_count, sha256, first_file }),
-            ..claim.header.clone()
+        let problems = bucket.monitor.problems();
+        let summary = Summary {
+            totals: self.totals,
+            problem_count: problems.problem_count,
+            unreadable: problems.failed_paths(),
+            sha256: hex::encode(self.digest.finalize()),
+            first_file: self.first_file.map(|file| (claim.name.relative_key(&file.path), file.etag)),
         };
+        let header = finished_header(&claim.header, summary);
+
         let (key, first) = (claim.name.manifest(), manifest::line(&header));
         self.repeats.iter_mut().for_each(|repeat| repeat.new += first.len() as u64);
         self.lines.rewind().map_err(Error::Scratch)?;
         let mut parts = Parts::new(first.as_slice().chain(self.lines.get_ref()), first.len() as u64 + self.len);
-        let upload = Upload { bucket, key: &key, replaces: Some(&claim.etag), is_resumed: claim.is_resumed };
+        let upload = Upload { bucket, key: &key, replaces: Some(&claim.etag), is_resumed: false };
         let written = upload.send(&mut parts, &|part| Ok(delta(files, part, &self.repeats)), &|_| ());
         claim::confirm(bucket, &claim.name, &header, written)?;
         Ok(self.totals)
+    }
+}
+
+/// Lists only as many unreadable paths as fit, because readers fetch a fixed number of bytes to get the header.
+fn finished_header(claimed: &Header, mut summary: Summary) -> Header {
+    loop {
+        let header = Header { summary: Some(summary.clone()), ..claimed.clone() };
+        if manifest::line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable.pop().is_none() {
+            return header;
+        }
     }
 }
 

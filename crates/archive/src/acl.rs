@@ -1,0 +1,138 @@
+//! POSIX access control lists, as Linux stores them in extended attributes.
+//!
+//! The group bits of a file with an ACL are only an upper bound. Restoring them without the ACL could open the file to
+//! its whole group, so an entry's mode is narrowed to permissions that are safe without the ACL.
+
+use crate::{
+    Result,
+    limits::ACL_BYTES_MAX,
+    manifest::{Entry, Kind},
+};
+use rustix::{
+    fs::{self, XattrFlags},
+    io::Errno,
+};
+use serde::{Deserialize, Serialize};
+use std::{fs::File, os::fd::AsRawFd as _};
+
+const ACCESS_ATTRIBUTE: &str = "system.posix_acl_access";
+const DEFAULT_ATTRIBUTE: &str = "system.posix_acl_default";
+
+const HEADER_BYTES: usize = 4;
+const RULE_BYTES: usize = 8;
+const NAMED_USER: u8 = 0x02;
+const OWNING_GROUP: u8 = 0x04;
+const NAMED_GROUP: u8 = 0x08;
+
+/// The value of an ACL's extended attribute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Acl(Vec<u8>);
+
+impl TryFrom<String> for Acl {
+    type Error = hex::FromHexError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        hex::decode(text).map(Self)
+    }
+}
+
+impl From<Acl> for String {
+    fn from(acl: Acl) -> Self {
+        hex::encode(acl.0)
+    }
+}
+
+impl Acl {
+    /// The mode that, without this ACL, gives nobody more access than `mode` does with it. Pure.
+    fn narrow(&self, mode: u32) -> u32 {
+        let mask = mode >> 3 & 0o7;
+        let mut group = mask;
+        let mut others = mode & 0o7;
+
+        // Without the ACL, a named user or group member is treated as a member of the owning group or as anyone else.
+        for rule in self.0.get(HEADER_BYTES..).unwrap_or_default().chunks_exact(RULE_BYTES) {
+            let permissions = u32::from(rule[2]) & mask;
+            if matches!(rule[0], NAMED_USER | OWNING_GROUP) {
+                group &= permissions;
+            }
+            if matches!(rule[0], NAMED_USER | NAMED_GROUP) {
+                others &= permissions;
+            }
+        }
+        mode & !0o77 | group << 3 | others
+    }
+}
+
+/// Adds the ACLs of `name` in a directory, or of the open file itself if `name` is empty, to its entry.
+pub fn read(at: &File, name: &[u8], entry: &mut Entry) -> Result<()> {
+    entry.acl = get(at, name, ACCESS_ATTRIBUTE)?;
+    if let Some(acl) = &entry.acl {
+        entry.mode = acl.narrow(entry.mode);
+    }
+    if entry.kind == Kind::Directory {
+        entry.default_acl = get(at, name, DEFAULT_ATTRIBUTE)?;
+    }
+    Ok(())
+}
+
+fn get(at: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> {
+    let mut value = [0; ACL_BYTES_MAX];
+    let len = if name.is_empty() {
+        fs::fgetxattr(at, attribute, &mut value[..])
+    } else {
+        // Opening the file instead would need permission to read it, and would wake the writers of a FIFO.
+        let path = [format!("/proc/self/fd/{}/", at.as_raw_fd()).as_bytes(), name].concat();
+        fs::lgetxattr(path, attribute, &mut value[..])
+    };
+    match len {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        len => Ok(Some(Acl(value[..len?].to_vec()))),
+    }
+}
+
+/// Removes the ACLs that a file has inherited from its directory.
+pub fn clear(file: &File, kind: Kind) -> Result<()> {
+    let default = (kind == Kind::Directory).then_some(DEFAULT_ATTRIBUTE);
+    for attribute in default.into_iter().chain([ACCESS_ATTRIBUTE]) {
+        match fs::fremovexattr(file, attribute) {
+            Err(Errno::NODATA | Errno::NOTSUP) => {}
+            removed => removed?,
+        }
+    }
+    Ok(())
+}
+
+/// Sets the entry's ACLs, and with them the file's original permission bits.
+pub fn write(file: &File, entry: &Entry) -> Result<(), Errno> {
+    for (attribute, acl) in [(ACCESS_ATTRIBUTE, &entry.acl), (DEFAULT_ATTRIBUTE, &entry.default_acl)] {
+        if let Some(Acl(value)) = acl {
+            fs::fsetxattr(file, attribute, value, XattrFlags::empty())?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acl(rules: &[(u8, u8)]) -> Acl {
+        let rules = rules.iter().flat_map(|&(tag, permissions)| [tag, 0, permissions, 0, 0, 0, 0, 0]);
+        Acl([2, 0, 0, 0].into_iter().chain(rules).collect())
+    }
+
+    #[test]
+    fn narrowed_mode_grants_nothing_that_the_acl_denies() {
+        let cases = [
+            ("shared with one user", 0o660, acl(&[(NAMED_USER, 6), (OWNING_GROUP, 0)]), 0o600),
+            ("one user is excluded", 0o644, acl(&[(NAMED_USER, 0), (OWNING_GROUP, 4)]), 0o600),
+            ("one group is excluded", 0o644, acl(&[(OWNING_GROUP, 4), (NAMED_GROUP, 0)]), 0o640),
+            ("the mask limits a user", 0o646, acl(&[(NAMED_USER, 7), (OWNING_GROUP, 7)]), 0o644),
+            ("one user may also write", 0o2775, acl(&[(NAMED_USER, 7), (OWNING_GROUP, 5)]), 0o2755),
+        ];
+        for (case, mode, acl, expected) in cases {
+            assert_eq!(acl.narrow(mode), expected, "{case}");
+        }
+    }
+}
