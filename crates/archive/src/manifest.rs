@@ -27,7 +27,7 @@ pub struct Header {
     pub started: Timestamp,
     pub directory: RawPath,
     /// Entries record their ACLs. Earlier clients omitted them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_acls: bool,
     /// `None` until the archive is finished.
     pub summary: Option<Summary>,
