@@ -34,23 +34,23 @@ def rewrite_summary(tenant, name, change):
 
 @pytest.mark.shared
 def test_verify_and_restore_fail_if_files_were_unreadable(account):
-    tenant = Tenant(account, "gaps")
+    tenant = Tenant(account, "archived-gaps")
     top = tenant.write("tree", {"readme": b"x", "secret": b"y", "database/table": b"z"})
     for name in ("secret", "database"):
         (top / name).chmod(0)
-    tenant.run("archive create tree s3://gaps/1", 1)
+    tenant.run("archive create tree s3://archived-gaps/1", 1)
     (top / "database").chmod(0o700)
 
-    assert tenant.problems("archive verify s3://gaps/1") == ["database/", "secret"]
-    assert tenant.problems("archive restore s3://gaps/1 all") == ["database/", "secret"]
+    assert tenant.problems("archive verify s3://archived-gaps/1") == ["database/", "secret"]
+    assert tenant.problems("archive restore s3://archived-gaps/1 all") == ["database/", "secret"]
     assert (tenant.home / "all/readme").read_bytes() == b"x"
-    assert tenant.problems("archive restore s3://gaps/1 some database") == ["database/"]
-    tenant.fails("archive restore s3://gaps/1 none database/table", "could not be read")
-    assert tenant.json("archive restore s3://gaps/1 intact readme")["files"] == 1
+    assert tenant.problems("archive restore s3://archived-gaps/1 some database") == ["database/"]
+    tenant.fails("archive restore s3://archived-gaps/1 none database/table", "could not be read")
+    assert tenant.json("archive restore s3://archived-gaps/1 intact readme")["files"] == 1
 
     # Earlier clients recorded only the number of problems.
     rewrite_summary(tenant, "1", lambda summary: summary.pop("unreadable"))
-    tenant.fails("archive verify s3://gaps/1", "lacks 2 paths")
+    tenant.fails("archive verify s3://archived-gaps/1", "lacks 2 paths")
 
 
 @pytest.mark.shared
@@ -67,12 +67,12 @@ def test_archive_opens_if_the_unreadable_paths_exceed_its_header(account):
 
 @pytest.mark.shared
 def test_file_that_changed_while_it_was_archived_only_causes_a_warning(account):
-    tenant = Tenant(account, "changed")
+    tenant = Tenant(account, "archived-log")
     top = tenant.write("tree", {"log": noise(1, 300_000)})
     with relay(tenant, once("/log?", lambda: (top / "log").write_bytes(b"rotated"))) as option:
-        tenant.run(f"archive create tree s3://changed/1 {option}", 1)
+        tenant.run(f"archive create tree s3://archived-log/1 {option}", 1)
 
-    assert "log changed while it was archived" in tenant.run("archive verify s3://changed/1").stderr
+    assert "log changed while it was archived" in tenant.run("archive verify s3://archived-log/1").stderr
 
 
 @pytest.mark.shared
@@ -121,28 +121,29 @@ def test_file_that_cannot_get_its_group_is_not_opened_to_another(account):
 
 @pytest.mark.shared
 def test_archive_is_listed_and_deleted_after_its_objects_were_copied_onto_themselves(account):
-    tenant = Tenant(account, "converted")
+    tenant = Tenant(account, "archived-etags")
     tenant.write("tree", {"image": noise(1, 9 * MIB), "replaced": bytes(9 * MIB)})
-    tenant.json("archive create tree s3://converted/1")
-    tenant.s3.copy_object(Bucket="converted", Key="1/image", CopySource="converted/1/image", StorageClass="STANDARD")
-    tenant.s3.put_object(Bucket="converted", Key="1/replaced", Body=b"!" + bytes(9 * MIB - 1))
+    tenant.json("archive create tree s3://archived-etags/1")
+    image = {"Bucket": tenant.bucket, "Key": "1/image"}
+    tenant.s3.copy_object(**image, CopySource=image, StorageClass="STANDARD")
+    tenant.s3.put_object(Bucket="archived-etags", Key="1/replaced", Body=b"!" + bytes(9 * MIB - 1))
 
-    assert tenant.states("s3://converted") == {"1": "complete"}
-    assert tenant.json("archive delete s3://converted/1")["other_objects_remain"]
+    assert tenant.states("s3://archived-etags") == {"1": "complete"}
+    assert tenant.json("archive delete s3://archived-etags/1")["other_objects_remain"]
     assert tenant.keys("") == ["1/replaced"]
 
 
 @pytest.mark.shared
 def test_resumed_archive_leaves_no_unfinished_upload(account):
-    tenant = Tenant(account, "resumed")
+    tenant = Tenant(account, "archived-parts")
     top = tenant.write("tree", {"log": bytes(9 * MIB)})
-    tenant.s3.create_multipart_upload(Bucket="resumed", Key="1.bulkhead-archive.unrelated")
+    tenant.s3.create_multipart_upload(Bucket="archived-parts", Key="1.bulkhead-archive.unrelated")
     with relay(tenant, lambda _, path: "partNumber=2" in path and "refuse") as option:
-        tenant.fails(f"archive create tree s3://resumed/1 {option}", "403")
+        tenant.fails(f"archive create tree s3://archived-parts/1 {option}", "403")
 
     os.truncate(top / "log", 1000)
-    assert tenant.json("archive create tree s3://resumed/1")["resumed"]
-    uploads = tenant.s3.list_multipart_uploads(Bucket="resumed")["Uploads"]
+    assert tenant.json("archive create tree s3://archived-parts/1")["resumed"]
+    uploads = tenant.s3.list_multipart_uploads(Bucket="archived-parts")["Uploads"]
     assert [upload["Key"] for upload in uploads] == ["1.bulkhead-archive.unrelated"]
 
 
