@@ -106,7 +106,7 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
 }
 
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
-    let repetitions = if is_long_run() { 6 } else { 1 };
+    let repetitions = if is_long_run() { 6 } else { 2 };
     seeds(1, repetitions * faults::YEAR.len() as u64)
 }
 
