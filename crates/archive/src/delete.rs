@@ -25,7 +25,7 @@ pub struct Deleted {
     pub other_objects_remain: bool,
 }
 
-/// What a deletion may remove.
+/// The objects that a deletion may remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// The objects that the archive manifest lists.
@@ -90,11 +90,11 @@ fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
     Ok(())
 }
 
-/// The current ETag of a file's object, if this client can read the object and finds the file's contents.
+/// The current ETag of a file's object, if the object still has the file's contents.
 fn etag_if_unchanged(archive: &Archive<'_>, file: &Entry, key: &str) -> Result<Option<String>> {
     let compare = |etag| archive.read(file, &BTreeMap::new(), &mut |_| Ok(())).map(|()| etag);
     match archive.bucket.etag(key).and_then(compare) {
-        Err(error @ (Error::Content | Error::Refused { status: ..500, .. })) if error.concerns_one_file() => Ok(None),
+        Err(Error::Content | Error::Refused { status: 404 | 416, .. }) => Ok(None),
         other => other,
     }
 }

@@ -47,7 +47,8 @@ impl<'a> Metadata<'a> {
 
     pub fn restore_symlink(&self, parent: &File, name: &str, entry: &Entry) -> Result<()> {
         if self.is_root {
-            let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
+            let uid = Uid::from_raw(entry.uid);
+            let gid = Gid::from_raw(entry.gid);
             self.report(entry, "owner", fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW));
         }
         Ok(fs::utimensat(parent, name, &times(entry), AtFlags::SYMLINK_NOFOLLOW)?)

@@ -129,6 +129,8 @@ def test_archive_is_listed_and_deleted_after_its_objects_were_copied_onto_themse
     tenant.s3.put_object(Bucket="archived-etags", Key="1/replaced", Body=b"!" + bytes(9 * MIB - 1))
 
     assert tenant.states("s3://archived-etags") == {"1": "complete"}
+    with relay(tenant, lambda method, path: method == "GET" and path.endswith("/image") and "refuse") as option:
+        tenant.fails(f"archive delete s3://archived-etags/1 --yes {option}", "403")
     assert tenant.json("archive delete s3://archived-etags/1")["other_objects_remain"]
     assert tenant.keys("") == ["1/replaced"]
 
