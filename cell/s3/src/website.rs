@@ -68,12 +68,9 @@ impl S3Api {
 
     /// The request's bucket and its website.
     async fn website(&self, cx: &Context) -> Result<(Bucket, Website), Error> {
-        let name = cx.bucket();
-        // The node's own view may lack a website that was just configured.
-        match find(&self.cell.index.local(), &name) {
-            Ok(found) => Ok(found),
-            Err(_) => find(&self.cell.index.read(cx.deadline).await.map_err(OpError::from)?, &name),
-        }
+        // The local index may not yet have a change that the bucket's owner has seen acknowledged.
+        let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
+        find(&view, &cx.bucket())
     }
 }
 
