@@ -2,16 +2,18 @@
 
 use crate::{
     log::record::{LogKey, LogPayload, LogVote},
-    network::{ProposeAnswer, wire},
+    network::{
+        ProposeAnswer,
+        messages::{AppendResponse, Candidacy},
+        wire,
+    },
     reports,
     snapshot::frames::{Head, PREFIX_BYTES},
     types::TypeConfig,
     version::Raise,
 };
 use bulkhead_fuzzing::Target;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest};
 use raft_log::codeq::{Decode, Encode};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -54,8 +56,8 @@ fn checkpoint_heads(input: &[u8]) {
 /// Tries each kind of message.
 fn node_messages(input: &[u8]) {
     message::<AppendEntriesRequest<TypeConfig>>(input);
-    message::<AppendEntriesResponse<TypeConfig>>(input);
-    message::<VoteRequest<TypeConfig>>(input);
+    message::<AppendResponse>(input);
+    message::<Candidacy>(input);
     message::<TransferLeaderRequest<TypeConfig>>(input);
     message::<SnapshotResponse<TypeConfig>>(input);
     message::<ProposeAnswer>(input);

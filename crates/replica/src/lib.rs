@@ -34,7 +34,6 @@ mod slots;
 mod slow_leader;
 mod snapshot;
 mod store;
-mod ticks;
 mod transfers;
 mod types;
 mod version;

@@ -58,10 +58,8 @@ pub const LEADER_PAUSE: Duration = Duration::from_millis(25);
 pub const ELECTION_MIN: Duration = Duration::from_millis(600);
 /// See [`ELECTION_MIN`].
 pub const ELECTION_MAX: Duration = Duration::from_millis(1100);
-/// Time between two heartbeats. They share a wake-up with the node's other periodic work.
-pub const HEARTBEAT: Duration = bulkhead_service::limits::TIMER_GRID;
-/// Timeout of a heartbeat. openraft calls this the heartbeat interval, and ticks five times as often.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Time between two heartbeats. openraft derives their timeout from it.
+pub const HEARTBEAT: Duration = Duration::from_millis(250);
 /// A leader whose lease ended without a quorum sends no heartbeats for this long, then sends them for as long, and so on. A follower that heard it all the
 /// time would never vote for another leader, even if it formed a quorum with other nodes.
 pub const QUORUM_LOST_SILENCE: Duration = Duration::from_millis(2_200);
@@ -180,7 +178,6 @@ pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
 pub const CHECKPOINT_HEAD_BYTES_MAX: usize = 16 << 20;
 
 const _: () = assert!(APPLY_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
-const _: () = assert!(HEARTBEAT.as_millis() * 2 < ELECTION_MIN.as_millis(), "a healthy follower must need no ticks");
 const _: () = assert!(HEARTBEAT.as_millis() * 4 <= ELECTION_MAX.as_millis(), "lost heartbeats must cause no election");
 const _: () = assert!(ELECTION_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
 const _: () =

@@ -5,8 +5,8 @@ use crate::{
     handle::{OpenError, ReplicaConfig, Status},
     identity,
     limits::{
-        APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_MAX, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN,
-        HEARTBEAT_TIMEOUT, LOG_FILE_BYTES_MAX, PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
+        APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_MAX, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN, HEARTBEAT,
+        LOG_FILE_BYTES_MAX, PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
     },
     log::LogStore,
     machine::Machine,
@@ -21,7 +21,6 @@ use crate::{
     slow_leader::{Latencies, LatencyProber},
     snapshot::Checkpoints,
     store::{Make, Store, files},
-    ticks,
     transfers::Transfers,
     types::{Raft, TypeConfig, position},
     version::{Gate, Raiser},
@@ -88,7 +87,6 @@ pub(crate) async fn open(
     let raft = Raft::new(node, settings, factory, log.clone(), state_machine).await.map_err(failed("consensus"))?;
 
     let stop = env.tasks.stopping().child_token();
-    env.tasks.spawn("replica.ticks", ticks::run(raft.clone(), env.clock.clone(), stop.clone()));
     let leading = Leading { raft: raft.clone(), env: env.clone(), gate: gate.clone() };
     let quorum = Arc::<Quorum>::default();
     let proposals = Arc::new(Proposals::new(node, leading.clone(), peers.clone(), Arc::clone(&quorum)));
@@ -221,7 +219,7 @@ fn settings() -> openraft::Config {
         cluster_name: "bulkhead".into(),
         election_timeout_min: ms(ELECTION_MIN),
         election_timeout_max: ms(ELECTION_MAX),
-        heartbeat_interval: ms(HEARTBEAT_TIMEOUT),
+        heartbeat_interval: ms(HEARTBEAT),
         quorum_loss_probe_interval: Some(ms(QUORUM_LOST_SILENCE)),
         install_snapshot_timeout: ms(CHECKPOINT_TRANSFER_MAX),
         max_payload_entries: APPEND_ENTRIES_MAX,

@@ -3,6 +3,7 @@
 //! Every call except `/raft/identity` names the id and life of the node it is meant for, and any other node refuses it. So a reused address or an emptied
 //! directory never lets a different node vote. Must not know what commands mean.
 
+pub(crate) mod messages;
 mod peers;
 mod raft;
 mod resume;

@@ -1,7 +1,9 @@
 //! openraft's calls over [`Peers`].
 
 use super::{
-    CallError, Peers, path,
+    CallError, Peers,
+    messages::{AppendResponse, Candidacy},
+    path,
     resume::{Transfer, TransferError},
 };
 use crate::{
@@ -19,7 +21,7 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
     type_config::alias::SnapshotOf,
@@ -134,13 +136,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if !rpc.entries.is_empty() && self.transfers.is_cut_off(position(rpc.prev_log_id.as_ref())) {
             let error = std::io::Error::other("the node is further behind than the log can keep");
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
         let patience = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_MAX };
-        self.ask(RPCTypes::AppendEntries, path::APPEND, &rpc, patience).await
+        let response: AppendResponse = self.ask(RPCTypes::AppendEntries, path::APPEND, &rpc, patience).await?;
+        response.into_result(&rpc).ok_or_else(|| {
+            let error = std::io::Error::other("the node reported a conflict before the first entry");
+            RPCError::Network(NetworkError::new(&error))
+        })
     }
 
     async fn vote(
@@ -148,7 +154,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(RPCTypes::Vote, path::VOTE, &rpc, option.soft_ttl()).await
+        self.ask(RPCTypes::Vote, path::VOTE, &Candidacy::from(rpc), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -156,7 +162,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(RPCTypes::Vote, path::PRE_VOTE, &rpc, option.soft_ttl()).await
+        self.ask(RPCTypes::Vote, path::PRE_VOTE, &Candidacy::from(rpc), option.soft_ttl()).await
     }
 
     async fn full_snapshot(

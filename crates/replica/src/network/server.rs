@@ -2,7 +2,11 @@
 //!
 //! Errors inside consensus are answered with 503 and a reason. Only the answers of `/raft/propose` distinguish more.
 
-use super::{TO, path, wire};
+use super::{
+    TO,
+    messages::{self, AppendResponse, Candidacy},
+    path, wire,
+};
 use crate::{
     identity,
     limits::{FORWARD_DEFAULT, PEER_BODY_BYTES_MAX},
@@ -32,7 +36,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal};
+use openraft::{async_runtime::watch::WatchReceiver, errors::Fatal, raft::AppendEntriesRequest};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     convert::Infallible,
@@ -63,6 +67,11 @@ pub(crate) struct Served {
 }
 
 impl Served {
+    /// The last vote that this node has stored.
+    fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     /// Whether this node has lost its data, and must be replaced.
     pub fn is_wiped(&self) -> bool {
         self.called_for_earlier_life.load(Ordering::Relaxed)
@@ -139,15 +148,23 @@ async fn report_part(State(node): Node, request: Request) -> Result<Vec<u8>, Ref
 }
 
 async fn append(State(node): Node, request: Request) -> Result<Bytes, Refused> {
-    answer(request, |question| async move { node.raft.append_entries(question).await }).await
+    answer(request, |append: AppendEntriesRequest<TypeConfig>| async move {
+        if messages::commits_for_later_leader(&append) {
+            return Err(io::Error::other("the commit position is from a later term than the request"));
+        }
+        let last = append.last_log_id();
+        let result = node.raft.append_entries(append).await.map_err(io::Error::other)?;
+        Ok(AppendResponse::new(result, last))
+    })
+    .await
 }
 
 async fn vote(State(node): Node, request: Request) -> Result<Bytes, Refused> {
-    answer(request, |question| async move { node.raft.vote(question).await }).await
+    answer(request, |candidacy: Candidacy| node.raft.vote(candidacy.into_request(node.vote()))).await
 }
 
 async fn pre_vote(State(node): Node, request: Request) -> Result<Bytes, Refused> {
-    answer(request, |question| async move { node.raft.pre_vote(question).await }).await
+    answer(request, |candidacy: Candidacy| node.raft.pre_vote(candidacy.into_request(node.vote()))).await
 }
 
 async fn transfer_leader(State(node): Node, request: Request) -> Result<Bytes, Refused> {

@@ -46,7 +46,7 @@ mod tests {
         EntryPayload, StoredMembership,
         entry::RaftEntry,
         impls::leader_id_adv::LeaderId,
-        raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest},
+        raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest},
     };
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,16 +74,6 @@ mod tests {
         };
         assert_eq!(format!("{:?}", there_and_back(&append)), format!("{append:?}"));
         assert_eq!(there_and_back(&append).entries, append.entries);
-        let vote = VoteRequest::<TypeConfig>::new(Vote::new(4, 1), Some(log_id(9)));
-        assert_eq!(there_and_back(&vote), vote);
-        for answer in [
-            AppendEntriesResponse::<TypeConfig>::Success,
-            AppendEntriesResponse::PartialSuccess(Some(log_id(7))),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(Vote::new(5, 2)),
-        ] {
-            assert_eq!(there_and_back(&answer), answer);
-        }
         let transfer = TransferLeaderRequest::<TypeConfig>::new(Vote::new_committed(2, 3), 1, Some(log_id(9)));
         assert_eq!(there_and_back(&transfer), transfer);
         let snapshot = SnapshotResponse::<TypeConfig>::new(Vote::new(4, 1));
