@@ -297,13 +297,20 @@ impl Replica {
         self.parts.status.clone()
     }
 
-    /// Resolves when consensus has stopped on this node, for example after a disk error, and returns
+    /// Resolves when consensus has stopped on this node or its state is to be rebuilt, and returns
     /// the reason. The process must then exit and start again from what is on stable storage.
     pub async fn ended(&self) -> String {
         let mut status = self.watch();
         let failure = async move { status.wait_for(|status| status.failed.is_some()).await.ok()?.failed.clone() };
         // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
-        self.parts.env.tasks.driven(failure).await.ok().flatten().unwrap_or_else(|| "this node is stopping".into())
+        let ended = self.parts.restart.run_until_cancelled(self.parts.env.tasks.driven(failure)).await;
+        let Some(ended) = ended else { return "the index is damaged, and will be rebuilt at the next start".into() };
+        ended.ok().flatten().unwrap_or_else(|| "this node is stopping".into())
+    }
+
+    /// The damage that was found in this node's state, until the state is rebuilt.
+    pub fn damage(&self) -> Option<String> {
+        self.parts.store.damage()
     }
 
     /// Waits until this node is ready to serve. Returns whether it is by `deadline`.

@@ -16,6 +16,7 @@ pub const LIBRARIES_LOG: &str = "openraft=warn,openraft::core::heartbeat=error,r
 
 mod apply;
 mod digests;
+mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod identity;
@@ -27,9 +28,11 @@ mod propose;
 mod quorum;
 mod read_index;
 mod reads;
+mod rebuild;
 mod reports;
 mod resources;
 mod retain;
+mod scrub;
 mod slots;
 mod slow_leader;
 mod snapshot;

@@ -158,6 +158,17 @@ pub const BLOB_GARBAGE_PERCENT_MAX: u64 = 30;
 pub const BLOB_GARBAGE_PERCENT_LEFT: u64 = 15;
 /// While it does, the share of blob files, the oldest ones, from which a compaction copies what is live.
 pub const BLOB_FILES_COLLECTED: f64 = 0.1;
+/// The bytes of a checkpoint that are verified without a pause.
+pub const VERIFY_STEP_BYTES: usize = 4 << 20;
+/// The time from a start to the first scrub of the state, and between two scrubs.
+pub const SCRUB_DELAY: Duration = Duration::from_secs(10 * 60);
+pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// After each read, a scrub pauses for this many times the duration of the read.
+pub const SCRUB_IDLE_FACTOR: u32 = 4;
+/// How often a node checks whether its state is damaged, and whether it can restart to rebuild it.
+pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that could not rebuild its state runs for this long before it restarts again.
+pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 /// Most files in a checkpoint.
 pub const CHECKPOINT_FILES_MAX: usize = 100_000;
 /// Checkpoint bytes are read and sent in pieces of this size.

@@ -1,41 +1,36 @@
-//! Opens a replica: identity, state, checkpoints, log, consensus and background tasks.
+//! Opens a replica: its data directory, consensus and background tasks.
 
 use crate::{
     apply::StateMachine,
+    directory::DataDirectory,
     handle::{OpenError, ReplicaConfig, Status},
-    identity,
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_MAX, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN, HEARTBEAT,
-        LOG_FILE_BYTES_MAX, PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
+        PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
     },
-    log::LogStore,
     machine::Machine,
-    medium::{Backend, Log, Medium},
-    memory::MemoryLog,
+    medium::{Backend, Log},
     network::{Factory, Peers, Served, path},
     propose::{Leader, Leading, Proposals, leader},
     quorum::Quorum,
     read_index::Follower,
     reads::{self, Confirmed, Reads},
+    rebuild,
     reports::{Reporter, Reports},
+    scrub,
     slow_leader::{Latencies, LatencyProber},
-    snapshot::Checkpoints,
-    store::{Make, Store, files},
+    store::Store,
     transfers::Transfers,
-    types::{Raft, TypeConfig, position},
+    types::Raft,
     version::{Gate, Raiser},
     watch::Watcher,
 };
 use bulkhead_model::NodeId;
-use bulkhead_service::{Env, auth::Token, directory};
-use openraft::{
-    SnapshotPolicy,
-    storage::{LogState, RaftLogStorage},
-};
+use bulkhead_service::{Env, auth::Token};
+use futures::FutureExt as _;
+use openraft::SnapshotPolicy;
 use std::{
-    fs::{self, File},
-    io,
-    path::Path,
+    fs::File,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -55,6 +50,8 @@ pub(crate) struct Parts {
     pub token: Option<Token>,
     pub env: Env,
     pub stop: CancellationToken,
+    /// Cancelled when the node should restart to rebuild its state.
+    pub restart: CancellationToken,
     pub gate: Gate,
     pub peers: Peers,
     /// Locks the data directory against other processes.
@@ -69,15 +66,11 @@ pub(crate) async fn open(
     ground: Backend,
 ) -> Result<Parts, OpenError> {
     let token = config.peer_token.clone();
-    let disk = Disk::open(&config, &*machine, &env, ground.medium).await?;
-    let Disk { store, checkpoints, mut log, life, lock } = disk;
-    refuse_newer(store.version(), machine.newest_format(), &config.dir)?;
-    let state = log.get_log_state().await.map_err(failed("the log"))?;
-    let tail = position(state.last_log_id.as_ref());
-    join_log_and_state(&store, &checkpoints, &state, tail)?;
+    let peers = Peers::new(ground.client);
+    let DataDirectory { store, checkpoints, log, tail, life, has_failed_to_rebuild, lock } =
+        DataDirectory::open(&config, &*machine, &peers, &env, ground.medium).await?;
 
     let node = config.node.0;
-    let peers = Peers::new(ground.client);
     let transfers = Arc::new(Transfers::new(env.clock.clone(), config.resources.held_entries));
     let factory = Factory { node, peers: peers.clone(), tasks: env.tasks.clone(), transfers: Arc::clone(&transfers) };
     let gate = Gate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
@@ -97,11 +90,13 @@ pub(crate) async fn open(
         raft: raft.clone(),
         leading,
         checkpoints,
+        transfers: Arc::clone(&transfers),
         latencies: Arc::clone(&latencies),
         reports: Arc::clone(&reports),
         called_for_earlier_life: AtomicBool::new(false),
     };
     let served = Arc::new(served);
+    let restart = start_damage_checks(&served, peers.clone(), has_failed_to_rebuild, &stop);
     let (status_sender, status) = watch::channel(Status::default());
     let watcher = Watcher {
         raft: raft.clone(),
@@ -133,84 +128,47 @@ pub(crate) async fn open(
     env.tasks.spawn("replica.latency", prober.run());
     let reads = start_reads(&env, Arc::clone(&proposals), stop.clone());
     let (node, _lock) = (config.node, lock);
-    Ok(Parts { node, raft, store, log, proposals, reads, served, status, token, env, stop, gate, peers, _lock })
+    Ok(Parts {
+        node,
+        raft,
+        store,
+        log,
+        proposals,
+        reads,
+        served,
+        status,
+        token,
+        env,
+        stop,
+        restart,
+        gate,
+        peers,
+        _lock,
+    })
 }
 
-/// Refuses data that a newer build wrote.
-fn refuse_newer(version: u8, newest: u8, dir: &Path) -> Result<(), OpenError> {
-    if version <= newest {
-        return Ok(());
+/// Starts the scrub. Returns a token that is cancelled when the node should restart to rebuild its state.
+fn start_damage_checks(
+    served: &Arc<Served>,
+    peers: Peers,
+    has_failed_to_rebuild: bool,
+    stop: &CancellationToken,
+) -> CancellationToken {
+    let restart = CancellationToken::new();
+    if served.leading.gate.store.database().damage().is_none() {
+        return restart;
     }
-    let why = "was written by a newer build; run that build or a later one. The data has format version";
-    Err(OpenError(format!("{} {why} {version}, and this build reads up to {newest}", dir.display())))
-}
+    let tasks = &served.leading.env.tasks;
+    tasks.spawn("replica.scrub", stop.clone().run_until_cancelled_owned(scrub::run(Arc::clone(served))).map(drop));
 
-/// Takes a checkpoint if a crash interrupted the installation of one, or lost the end of the log that the state has. Peers that need purged entries must find
-/// a checkpoint that reaches the log's beginning.
-fn join_log_and_state(
-    store: &Store,
-    checkpoints: &Checkpoints,
-    state: &LogState<TypeConfig>,
-    tail: u64,
-) -> Result<(), OpenError> {
-    let applied = store.database().applied().map_err(failed("the state"))?.last;
-    let kept = checkpoints.current().map_or(0, |saved| position(saved.applied().last.as_ref()));
-    if kept < position(state.last_purged_log_id.as_ref()) || tail < position(applied.as_ref()) {
-        checkpoints.take(&store.database(), store.families()).map_err(failed("a checkpoint"))?;
-    }
-    Ok(())
-}
-
-/// What is on disk.
-struct Disk {
-    store: Arc<Store>,
-    checkpoints: Arc<Checkpoints>,
-    log: Log,
-    life: u64,
-    lock: File,
-}
-
-impl Disk {
-    /// Opens or creates the data directory. A new one gets its life last, when everything else in it is on stable storage.
-    async fn open(config: &ReplicaConfig, machine: &dyn Machine, env: &Env, medium: Medium) -> Result<Self, OpenError> {
-        let (dir, node, families) = (config.dir.clone(), config.node, machine.families());
-        let cache_bytes = usize::try_from(config.cache_bytes).map_err(failed("the cache"))?;
-        let (lies, resources) = (medium.clone(), config.resources);
-        let made = dir.clone();
-        let made = env.tasks.blocking(move || directory::make(&made).map_err(failed("the directory")));
-        made.await.map_err(failed("the disk"))??;
-        let lock = identity::lock(&dir, &env.clock).await?;
-        let opened = env.tasks.blocking(move || {
-            let log = dir.join("log");
-            let life = identity::find(&dir, node)?;
-            fs::create_dir_all(&log).map_err(failed("the log's directory"))?;
-            if let Medium::Memory(_) = &lies {
-                // `identity::find` refuses a directory that has a life but no log file.
-                fs::write(log.join("memory.log"), "").map_err(failed("the log's directory"))?;
-            }
-            let may = if life.is_some() { Make::Nothing } else { Make::Absent };
-            let store = Store::open(dir.join("state"), families, cache_bytes, resources, lies, may)
-                .map_err(failed("the state"))?;
-            let checkpoints = Checkpoints::open(&dir).map_err(failed("the checkpoints"))?;
-            files::sync(&dir).map_err(failed("the directory"))?;
-            Ok((Arc::new(store), Arc::new(checkpoints), log, life))
-        });
-        let (store, checkpoints, log, life) = opened.await.map_err(failed("the disk"))??;
-        let hardened = Arc::clone(&store);
-        let guard = Box::new(move |upto: &_| hardened.harden(upto).map_err(io::Error::other));
-        let file_bytes = usize::try_from(config.checkpoint_log_bytes / 4).unwrap_or(LOG_FILE_BYTES_MAX);
-        let log = match medium {
-            Medium::Files => {
-                Log::Files(LogStore::open(&log, file_bytes.max(1), guard).await.map_err(failed("the log"))?)
-            }
-            Medium::Memory(disk) => Log::Memory(MemoryLog::open(&disk, guard, env).map_err(failed("the log"))?),
-        };
-        let life = match life {
-            Some(life) => life,
-            None => identity::begin(&config.dir, node, &env.rng)?,
-        };
-        Ok(Self { store, checkpoints, log, life, lock })
-    }
+    let node = Arc::clone(served);
+    let signal = restart.clone();
+    let watch = async move {
+        rebuild::restart_wanted(&node, &peers, has_failed_to_rebuild).await;
+        signal.cancel();
+    };
+    tasks.spawn("replica.rebuild", stop.clone().run_until_cancelled_owned(watch).map(drop));
+    restart
 }
 
 fn settings() -> openraft::Config {

@@ -13,7 +13,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 /// The holds that followers have on the log.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub(crate) struct Transfers {
     begun: AtomicU64,
     /// Entries before this position are no longer sent.
     cutoff: AtomicU64,
+    /// Starts a scrub, because a peer may have found damage in a checkpoint from this node.
+    pub scrub_wanted: Notify,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +61,14 @@ pub(crate) struct Sending {
 
 impl Transfers {
     pub fn new(clock: Clock, entries_max: u64) -> Self {
-        Self { clock, entries_max, holds: Mutex::default(), begun: AtomicU64::new(0), cutoff: AtomicU64::new(0) }
+        Self {
+            clock,
+            entries_max,
+            holds: Mutex::default(),
+            begun: AtomicU64::new(0),
+            cutoff: AtomicU64::new(0),
+            scrub_wanted: Notify::new(),
+        }
     }
 
     /// Registers the transfer of a checkpoint that covers the entries before `position`.

@@ -18,6 +18,9 @@ pub(crate) use wire::ProposeAnswer;
 /// The header that names the node a call is meant for, and its life: see [`crate::identity`].
 const TO: &str = "x-bulkhead-to-node";
 
+/// The status with which a node rejects a streamed checkpoint whose contents are damaged.
+const DAMAGED_CHECKPOINT: http::StatusCode = http::StatusCode::UNPROCESSABLE_ENTITY;
+
 /// The paths of the calls.
 pub(crate) mod path {
     pub const IDENTITY: &str = "/raft/identity";
@@ -26,6 +29,8 @@ pub(crate) mod path {
     pub const PRE_VOTE: &str = "/raft/pre-vote";
     pub const SNAPSHOT: &str = "/raft/snapshot";
     pub const CHECKPOINT: &str = "/raft/checkpoint";
+    pub const CONDITION: &str = "/raft/condition";
+    pub const STATE: &str = "/raft/state";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const HELD_VOTE: &str = "/raft/held-vote";
     pub const PROPOSE: &str = "/raft/propose";

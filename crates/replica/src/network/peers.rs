@@ -6,12 +6,12 @@ use super::{
 };
 use crate::{
     identity::{self, Identity},
-    limits::PEER_ANSWER_BYTES_MAX,
+    limits::{CHECKPOINT_STANDSTILL_MAX, PEER_ANSWER_BYTES_MAX},
     types::Peer,
 };
 use bulkhead_service::client::{self, Body, Client, ClientError};
 use bytes::Bytes;
-use http::{HeaderValue, Method, Response};
+use http::{HeaderValue, Method, Request, Response};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     net::SocketAddr,
@@ -97,10 +97,20 @@ impl Peers {
         body: Body,
         patience: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
+        self.client.call(self.request(node, peer, path, body)?, patience, PEER_ANSWER_BYTES_MAX).await
+    }
+
+    /// Requests a checkpoint of a node's current state, as a stream.
+    pub async fn download_state(&self, node: u64, peer: &Peer) -> Result<Body, ClientError> {
+        let request = self.request(node, peer, path::STATE, client::full(Bytes::new()))?;
+        Ok(self.client.open(request, CHECKPOINT_STANDSTILL_MAX).await?.into_body())
+    }
+
+    fn request(&self, node: u64, peer: &Peer, path: &str, body: Body) -> Result<Request<Body>, ClientError> {
         let mut request = self.client.request(Method::POST, peer.addr, path, body)?;
         let to = HeaderValue::try_from(identity::address(node, peer.life)).expect("digits and a slash");
         request.headers_mut().insert(TO, to);
-        self.client.call(request, patience, PEER_ANSWER_BYTES_MAX).await
+        Ok(request)
     }
 
     /// Calls a path that does not belong to consensus.

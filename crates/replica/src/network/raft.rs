@@ -1,9 +1,9 @@
 //! openraft's calls over [`Peers`].
 
 use super::{
-    CallError, Peers,
+    CallError, DAMAGED_CHECKPOINT, Peers,
     messages::{AppendResponse, Candidacy},
-    path,
+    path, peers,
     resume::{Transfer, TransferError},
 };
 use crate::{
@@ -93,12 +93,15 @@ impl Link {
         let takes = Arc::clone(&taken);
         let pieces = snapshot::body(head, saved, self.tasks.clone())?.inspect(move |_| takes.notify_one());
         let body = StreamBody::new(pieces.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
-        let sent = self.peers.send(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_MAX);
-        let answer: SnapshotResponse<TypeConfig> = select! {
+        let sent = self.peers.post(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_MAX);
+        let response = select! {
             error = standstill(&taken, hold) => return Err(error),
-            answer = sent => answer?,
+            response = sent => response.map_err(CallError::from)?,
         };
-        Ok(answer.vote)
+        if response.status() == DAMAGED_CHECKPOINT {
+            return Err(TransferError::Rejected);
+        }
+        Ok(peers::read::<SnapshotResponse<TypeConfig>>(response)?.vote)
     }
 
     fn explain(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
@@ -182,6 +185,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
             Err(TransferError::Call(error)) => Err(self.explain(RPCTypes::InstallSnapshot, error).into()),
             Err(error) => {
                 tracing::warn!(node = self.target, %error, "a checkpoint transfer failed");
+                if matches!(error, TransferError::Rejected | TransferError::Unreadable(_)) {
+                    self.transfers.scrub_wanted.notify_one();
+                }
                 Err(StreamingError::Network(NetworkError::new(&error)))
             }
         }

@@ -7,7 +7,7 @@ use super::{CallError, Peers, path, peers, wire};
 use crate::{
     limits::{
         CHECKPOINT_CALL_BYTES, CHECKPOINT_FILE_PASSES_MAX, CHECKPOINT_FILES_AT_ONCE, CHECKPOINT_PASSES_MAX,
-        CHECKPOINT_RETRY_PAUSE, CHECKPOINT_STANDSTILL_MAX,
+        CHECKPOINT_RETRY_PAUSE, CHECKPOINT_STANDSTILL_MAX, MEET_TIMEOUT,
     },
     snapshot::{
         Head, Saved,
@@ -17,7 +17,10 @@ use crate::{
     transfers::Sending,
     types::{Peer, Vote},
 };
-use bulkhead_service::{client, env::Tasks};
+use bulkhead_service::{
+    client::{self, ClientError},
+    env::Tasks,
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -35,6 +38,8 @@ pub(super) enum TransferError {
     Released,
     #[error("{0} repeatedly arrived with a wrong checksum")]
     Damaged(String),
+    #[error("the receiver found damage in the checkpoint")]
+    Rejected,
     #[error("the receiver sent the unexpected reply {0:?}")]
     Unexpected(Box<Reply>),
     #[error("the checkpoint cannot be read: {0}")]
@@ -78,6 +83,7 @@ impl Transfer<'_> {
         let checksums = self.checksums.lock().clone();
         match self.call(&Call::Install { position: self.saved.position(), checksums }).await? {
             Reply::Finished(vote) => Ok(vote),
+            Reply::Damaged => Err(TransferError::Rejected),
             other => Err(TransferError::Unexpected(other.into())),
         }
     }
@@ -127,6 +133,14 @@ impl Transfer<'_> {
         let mut is_logged = false;
         while self.hold.is_held() {
             match self.call_once(call).await {
+                // Verifying a large checkpoint takes longer than a call may.
+                Err(TransferError::Call(CallError::Transport(ClientError::TimedOut(_))))
+                    if matches!(call, Call::Install { .. }) =>
+                {
+                    if self.peers.meet(self.peer.addr, MEET_TIMEOUT).await.is_ok() {
+                        self.hold.progressed();
+                    }
+                }
                 Err(TransferError::Call(error)) => {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::warn!(node = self.target, %error, "a checkpoint transfer was interrupted; retrying");

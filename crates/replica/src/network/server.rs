@@ -3,7 +3,7 @@
 //! Errors inside consensus are answered with 503 and a reason. Only the answers of `/raft/propose` distinguish more.
 
 use super::{
-    TO,
+    DAMAGED_CHECKPOINT, TO,
     messages::{self, AppendResponse, Candidacy},
     path, wire,
 };
@@ -11,12 +11,15 @@ use crate::{
     identity,
     limits::{FORWARD_DEFAULT, PEER_BODY_BYTES_MAX},
     propose::Leading,
+    rebuild::Condition,
     reports::{Parts, Reports},
     slow_leader::Latencies,
     snapshot::{
-        self, Checkpoints, Step,
+        self, Checkpoints, Saved, Step,
         frames::{Call, Reply},
     },
+    store::verify::{Purpose, VerifyError, verify},
+    transfers::Transfers,
     types::{Raft, TypeConfig, Vote},
 };
 use axum::{
@@ -60,6 +63,7 @@ pub(crate) struct Served {
     pub raft: Raft,
     pub leading: Leading,
     pub checkpoints: Arc<Checkpoints>,
+    pub transfers: Arc<Transfers>,
     pub latencies: Arc<Latencies>,
     pub reports: Arc<Reports>,
     /// A peer called this node by an earlier life: its data are gone.
@@ -70,6 +74,14 @@ impl Served {
     /// The last vote that this node has stored.
     fn vote(&self) -> Vote {
         self.raft.metrics().borrow_watched().vote
+    }
+
+    /// Verifies a received checkpoint, unless consensus will ignore it because its entries are already applied.
+    async fn verify(&self, saved: &Saved) -> Result<(), VerifyError> {
+        if saved.position() <= *self.leading.gate.store.watch_applied().borrow() {
+            return Ok(());
+        }
+        verify(saved.database(), Purpose::Installation, &self.leading.env).await
     }
 
     /// Whether this node has lost its data, and must be replaced.
@@ -97,6 +109,8 @@ pub(crate) fn router(served: Arc<Served>, token: Option<Token>) -> Router {
         .route(path::PRE_VOTE, post(pre_vote))
         .route(path::SNAPSHOT, post(install))
         .route(path::CHECKPOINT, post(checkpoint))
+        .route(path::CONDITION, post(condition))
+        .route(path::STATE, post(state))
         .route(path::READ_INDEX, post(read_index))
         .route(path::HELD_VOTE, post(held_vote))
         .route(path::PROPOSE, post(propose))
@@ -210,9 +224,38 @@ async fn install(State(node): Node, request: Request) -> Result<Bytes, Refused> 
         .await
         .map_err(unavailable)?;
     tracing::info!(applied = ?saved.applied().last, "a checkpoint was received");
+    node.verify(&saved).await.map_err(|error| match error {
+        VerifyError::Damaged(_) => Refused(DAMAGED_CHECKPOINT, error.to_string()),
+        VerifyError::Unreadable(_) | VerifyError::Interrupted(_) => unavailable(error),
+    })?;
     let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: saved };
     let response = node.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
     wire::encode(&response).map_err(unavailable)
+}
+
+async fn condition(State(node): Node, request: Request) -> Result<Bytes, Refused> {
+    let report = |()| async move {
+        node.raft.metrics().borrow_watched().running_state.clone()?;
+        let store = &node.leading.gate.store;
+        let applied = *store.watch_applied().borrow();
+        Ok::<_, Fatal<TypeConfig>>(Condition { is_damaged: store.damage().is_some(), applied })
+    };
+    answer(request, report).await
+}
+
+/// Streams a checkpoint to a node that [rebuilds](crate::rebuild) its state.
+async fn state(State(node): Node) -> Result<Body, Refused> {
+    // If that node rejects the checkpoint, this one has to find its own damage.
+    node.transfers.scrub_wanted.notify_one();
+
+    let tasks = node.leading.env.tasks.clone();
+    let take = move || {
+        let store = &node.leading.gate.store;
+        let saved = node.checkpoints.take_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
+        Ok((snapshot::head(node.vote(), &saved)?, saved))
+    };
+    let (head, saved) = snapshot::on_disk(&tasks, take).await.map_err(unavailable)?;
+    Ok(Body::from_stream(snapshot::body(&head, saved, tasks).map_err(unavailable)?))
 }
 
 async fn checkpoint(State(node): Node, request: Request) -> Result<Bytes, Refused> {
@@ -226,7 +269,7 @@ async fn checkpoint(State(node): Node, request: Request) -> Result<Bytes, Refuse
 async fn checkpoint_call(node: Arc<Served>, vote: Vote, call: Call) -> io::Result<Reply> {
     let mut partial = Arc::clone(&node.checkpoints.partial).lock_owned().await;
     let (tasks, current) = (node.leading.env.tasks.clone(), node.checkpoints.current());
-    let (step, partial) =
+    let (step, mut partial) =
         snapshot::on_disk(&tasks, move || Ok((partial.handle(vote, call, current)?, partial))).await?;
     let saved = match step {
         Step::Reply(reply) => return Ok(reply),
@@ -236,6 +279,13 @@ async fn checkpoint_call(node: Arc<Served>, vote: Vote, call: Call) -> io::Resul
     let (done, installed) = oneshot::channel();
     // The task keeps the lock if the connection breaks, so a retry is not acknowledged before the state is durable.
     tasks.spawn("replica.install", async move {
+        let stopping = node.leading.env.tasks.stopping();
+        let Some(verified) = stopping.run_until_cancelled(node.verify(&saved)).await else { return };
+        if let Err(error) = verified {
+            tracing::error!(%error, "a received checkpoint was not installed");
+            partial.is_damaged = matches!(error, VerifyError::Damaged(_));
+            return;
+        }
         let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: saved };
         let response = node.raft.install_full_snapshot(vote, snapshot).await;
         drop(partial);

@@ -68,6 +68,8 @@ pub(crate) enum Reply {
     NotBegun,
     /// Consensus has handled the checkpoint. A vote above the sender's means that it was rejected.
     Finished(Vote),
+    /// The files have arrived unchanged, but their contents are damaged. The receiver has deleted them.
+    Damaged,
 }
 
 impl Head {

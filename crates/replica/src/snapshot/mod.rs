@@ -4,7 +4,7 @@
 //! checkpoints/c-0000000007/META   what the checkpoint has applied
 //! checkpoints/c-0000000007/db/    a RocksDB, mostly hard links
 //! incoming/p-81920/               the files of a resumable transfer: see `partial`
-//! incoming/                       other checkpoints from a leader; deleted at start
+//! incoming/                       other received and temporary checkpoints; deleted at start
 //! ```
 //! Invariant: a checkpoint without `.tmp` is whole and on stable storage. It is written with `.tmp`, synced file by
 //! file and renamed, and then the parent is synced. Only after that does openraft learn of the checkpoint and
@@ -125,6 +125,28 @@ impl Checkpoints {
         self.current.lock().clone()
     }
 
+    /// Durably deletes the current checkpoint. Call it only before consensus starts.
+    pub fn delete_current(&self) -> io::Result<()> {
+        let Some(saved) = self.current.lock().take() else { return Ok(()) };
+        // Without this file, a start after a crash deletes the rest.
+        fs::remove_file(saved.dir.dir.join(META))?;
+        files::sync(&saved.dir.dir)?;
+        files::remove(&saved.dir.dir)
+    }
+
+    /// Takes a checkpoint that consensus does not learn of, and that is deleted with its last user.
+    pub fn take_temporary(&self, database: &Database, families: &[Family]) -> Result<Arc<Saved>, StoreError> {
+        let _one_at_a_time = self.taking.lock();
+        let path = self.incoming.join(format!("t-{:010}", self.next.fetch_add(1, Ordering::Relaxed)));
+        fs::create_dir_all(&path).map_err(|error| failed("make", &path, &error))?;
+        let dir = DeleteOnDrop::new(path);
+        dir.doom();
+
+        database.checkpoint(&dir.dir.join(DATABASE))?;
+        let applied = database.peek_checkpoint(&dir.dir.join(DATABASE), families)?;
+        Ok(Arc::new(Saved { dir, applied }))
+    }
+
     /// The free space of the disk.
     pub fn free_bytes(&self) -> io::Result<u64> {
         files::free_bytes(&self.dir)
@@ -154,7 +176,7 @@ impl Checkpoints {
         let unfinished = DeleteOnDrop::new(tmp.clone());
         unfinished.doom();
         database.checkpoint(&tmp.join(DATABASE))?;
-        let applied = Database::peek(&tmp.join(DATABASE), families)?;
+        let applied = database.peek_checkpoint(&tmp.join(DATABASE), families)?;
         seal(&tmp, &applied)
             .and_then(|()| {
                 FailPoint::CheckpointMade.pass();

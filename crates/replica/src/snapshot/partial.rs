@@ -36,6 +36,8 @@ pub(crate) struct Partial {
     /// The checksums of files that are complete and synced.
     verified: BTreeMap<String, u64>,
     installs: u64,
+    /// The contents have failed verification, and the sender has not been told yet.
+    pub is_damaged: bool,
     /// The last argument of [`Partial::is_obsolete`].
     applied: u64,
 }
@@ -63,6 +65,7 @@ impl Partial {
             head: None,
             verified: BTreeMap::new(),
             installs: 0,
+            is_damaged: false,
             applied: 0,
         })
     }
@@ -97,6 +100,7 @@ impl Partial {
             Call::Begin(head) => self.begin(*head).map(|()| Step::Reply(Reply::Ok)),
             Call::Verify { name, checksum } => self.verify(name, checksum).map(Step::Reply),
             Call::Append { name, offset, bytes } => self.append(&name, offset, &bytes).map(Step::Reply),
+            Call::Install { .. } if self.is_damaged => self.discard().map(|()| Step::Reply(Reply::Damaged)),
             // The reply to an earlier call may have been lost. Consensus acknowledges a checkpoint that it already has.
             Call::Install { position, checksums } => match current_from(position) {
                 Some(installed) => Ok(installed),
@@ -119,6 +123,7 @@ impl Partial {
     fn begin(&mut self, head: Head) -> io::Result<()> {
         head.check()?;
         self.head = None;
+        self.is_damaged = false;
         let position = position(head.applied.last.as_ref());
         let dir = self.dir(position);
         let before = self.dir(self.position.unwrap_or(position));

@@ -3,7 +3,7 @@
 //! The applied log id and membership are in a family of this crate and change in the same write as the state.
 
 use super::{
-    AppliedState,
+    AppliedState, DamageRecord,
     engine::{Make, Stall, StoreMemory},
     files::{self, DeleteOnDrop},
     garbage::Collector,
@@ -41,6 +41,7 @@ pub(crate) struct Rocks {
     dir: DeleteOnDrop,
     cache: Cache,
     collectors: Vec<Collector>,
+    pub damage: DamageRecord,
 }
 
 impl Rocks {
@@ -56,23 +57,26 @@ impl Rocks {
         let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
         let mut options = options::of_database(resources);
         options.create_if_missing(may == Make::Absent);
+        let damage = DamageRecord::load(&dir)?;
         let mut all = descriptors(families, &cache, resources);
         all.extend(
-            unknown(&options, &dir, families)?
+            unknown(&options, &dir, families)
+                .map_err(|error| damage.observe(error))?
                 .map(|name| ColumnFamilyDescriptor::new(name, options::of_family(false, &cache, resources))),
         );
-        let db = DB::open_cf_descriptors(&options, &dir, all).map_err(failed)?;
-        Ok(Self { db, dir: DeleteOnDrop::new(dir), cache, collectors: Collector::all(families) })
+        let db = DB::open_cf_descriptors(&options, &dir, all).map_err(|error| damage.observe(error))?;
+        Ok(Self { db, dir: DeleteOnDrop::new(dir), cache, collectors: Collector::all(families), damage })
     }
 
-    /// What a checkpoint in `dir` has applied. The checkpoint is not changed.
-    pub fn peek(dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
+    /// What a checkpoint of this database has applied. Both have the same files, and so the same damage.
+    pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
+        let failed = |error| self.damage.observe(error);
         let (cache, resources) = (Cache::new_lru_cache(0), Resources::default());
         let mut options = options::of_database(resources);
         options.create_missing_column_families(false);
         let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors(families, &cache, resources), false)
             .map_err(failed)?;
-        applied(&db)
+        applied(&db, &failed)
     }
 
     pub fn db(&self) -> &DB {
@@ -86,7 +90,7 @@ impl Rocks {
 
     /// What this database has applied.
     pub fn applied(&self) -> Result<AppliedState, StoreError> {
-        applied(&self.db)
+        applied(&self.db, &|error| self.damage.observe(error))
     }
 
     /// Puts everything written so far on stable storage.
@@ -98,7 +102,9 @@ impl Rocks {
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         // Often enough: the bytes written between two checkpoints are bounded.
         self.collectors.iter().try_for_each(|collector| collector.look(&self.db))?;
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(failed)
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
+            .map_err(|error| self.damage.observe(error))
     }
 
     /// Writes the memtables to sorted files, and waits until no compaction is due.
@@ -169,26 +175,26 @@ impl Rocks {
         match self.db.write_opt(batch, &options) {
             Ok(()) => Ok(true),
             Err(error) if stall == Stall::Refuse && error.kind() == ErrorKind::Incomplete => Ok(false),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(self.damage.observe(error)),
         }
     }
 }
 
 impl Reader for Rocks {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.db.get_cf(handle(&self.db, family.name)?, key).map_err(failed)?;
+        let value = self.db.get_cf(handle(&self.db, family.name)?, key).map_err(|error| self.damage.observe(error))?;
         Ok(value.map(Bytes::from))
     }
 
     fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
         let steps =
             handle(&self.db, family.name).map(|handle| self.db.raw_iterator_cf_opt(handle, ReadOptions::default()));
-        Box::new(RocksCursor { steps, family })
+        Box::new(RocksCursor { steps, family, damage: &self.damage })
     }
 
     fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
         let steps = handle(&self.db, family.name).map(|handle| self.db.raw_iterator_cf_opt(handle, before(end)));
-        Box::new(RocksCursor { steps, family })
+        Box::new(RocksCursor { steps, family, damage: &self.damage })
     }
 }
 
@@ -203,13 +209,14 @@ pub(super) struct RocksCursor<'a> {
     /// An error if the family does not exist. The first seek returns it.
     pub steps: Result<DBRawIterator<'a>, StoreError>,
     pub family: Family,
+    pub damage: &'a DamageRecord,
 }
 
 impl RocksCursor<'_> {
     fn step(&mut self, step: impl FnOnce(&mut DBRawIterator<'_>)) -> Result<(), StoreError> {
         let steps = self.steps.as_mut().map_err(|error| StoreError::Store(format!("{}: {error}", self.family.name)))?;
         step(steps);
-        steps.status().map_err(failed)
+        steps.status().map_err(|error| self.damage.observe(error))
     }
 }
 
@@ -240,7 +247,7 @@ pub(super) fn failed(error: rocksdb::Error) -> StoreError {
     StoreError::Store(error.into_string())
 }
 
-fn applied(db: &DB) -> Result<AppliedState, StoreError> {
+fn applied(db: &DB, failed: &dyn Fn(rocksdb::Error) -> StoreError) -> Result<AppliedState, StoreError> {
     let own = handle(db, OWN)?;
     let last = db.get_cf(own, APPLIED).map_err(failed)?;
     let membership = db.get_cf(own, MEMBERSHIP).map_err(failed)?;
@@ -274,9 +281,9 @@ fn descriptors(families: &[Family], cache: &Cache, resources: Resources) -> Vec<
 }
 
 /// Families in `dir` that only a newer build knows. They are empty while this build can read the group's version, but RocksDB opens all families or none.
-fn unknown(options: &Options, dir: &Path, families: &[Family]) -> Result<impl Iterator<Item = String>, StoreError> {
+fn unknown(options: &Options, dir: &Path, families: &[Family]) -> Result<impl Iterator<Item = String>, rocksdb::Error> {
     let is_there = dir.join("CURRENT").exists();
-    let there = if is_there { DB::list_cf(options, dir).map_err(failed)? } else { Vec::new() };
+    let there = if is_there { DB::list_cf(options, dir)? } else { Vec::new() };
     let known: Vec<&str> = families.iter().map(|family| family.name).chain([OWN, "default"]).collect();
     Ok(there.into_iter().filter(move |name| !known.contains(&name.as_str())))
 }

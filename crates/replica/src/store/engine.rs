@@ -1,6 +1,6 @@
 //! The database that holds a state: RocksDB, or memory in a simulation.
 
-use super::{AppliedState, View, database::Rocks, memory::MemoryDatabase};
+use super::{AppliedState, DamageRecord, View, database::Rocks, memory::MemoryDatabase};
 use crate::{
     machine::{Cursor, Family, Mutation, Reader, StoreError},
     medium::Medium,
@@ -71,9 +71,20 @@ impl Database {
         }
     }
 
-    /// What a checkpoint in `dir` has applied. The checkpoint is not changed.
-    pub fn peek(dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
-        if MemoryDatabase::is_in(dir) { MemoryDatabase::peek(dir) } else { Rocks::peek(dir, families) }
+    /// What a checkpoint of this database has applied. The checkpoint is not changed.
+    pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
+        match self {
+            Self::Rocks(rocks) => rocks.peek_checkpoint(dir, families),
+            Self::Memory(_) => MemoryDatabase::peek(dir),
+        }
+    }
+
+    /// `None` for a database in memory.
+    pub fn damage(&self) -> Option<&DamageRecord> {
+        match self {
+            Self::Rocks(rocks) => Some(&rocks.damage),
+            Self::Memory(_) => None,
+        }
     }
 
     /// Deletes the files once the last reader is gone.

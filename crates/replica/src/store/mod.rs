@@ -14,6 +14,7 @@
 //! The files of a replaced database are deleted with the last [`View`] of it.
 //! Must not know consensus beyond log ids, nor what is stored.
 
+mod damage;
 mod database;
 mod engine;
 pub(crate) mod files;
@@ -21,8 +22,10 @@ mod garbage;
 mod memory;
 mod options;
 mod overlay;
+pub(crate) mod verify;
 mod view;
 
+pub(crate) use damage::DamageRecord;
 pub use engine::StoreMemory;
 pub(crate) use engine::{Database, Make, Stall};
 pub(crate) use overlay::Overlay;
@@ -127,6 +130,24 @@ impl Store {
     /// The current database.
     pub fn database(&self) -> Arc<Database> {
         Arc::clone(&self.current.read())
+    }
+
+    /// The damage that was found in the current database.
+    pub fn damage(&self) -> Option<String> {
+        self.database().damage()?.reason().map(str::to_owned)
+    }
+
+    /// Whether the store in `dir`, which is not open, is known to be damaged.
+    pub fn is_damaged(dir: &Path) -> Result<bool, StoreError> {
+        Ok(DamageRecord::load(&dir.join(current_name(dir)?))?.reason().is_some())
+    }
+
+    /// Makes a verified checkpoint the current generation of the store in `dir`, which is not open.
+    pub fn replace_closed(dir: &Path, checkpoint: &Path) -> Result<(), StoreError> {
+        let name = next_name(&current_name(dir)?)?;
+        files::link(checkpoint, &dir.join(&name))
+            .and_then(|()| files::replace(&dir.join(CURRENT), name.as_bytes()))
+            .map_err(|error| failed("install a checkpoint in", dir, &error))
     }
 
     /// An immutable state, as of now.

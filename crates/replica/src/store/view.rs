@@ -2,7 +2,7 @@
 
 use super::{
     Database,
-    database::{Rocks, RocksCursor, before, failed, handle},
+    database::{Rocks, RocksCursor, before, handle},
 };
 use crate::{
     machine::{Cursor, Family, Reader, StoreError},
@@ -50,8 +50,8 @@ impl Reader for View {
         match &self.0 {
             Shown::Rocks(owned) => {
                 let handle = handle(owned.borrow_owner().db(), family.name)?;
-                let value = owned.borrow_dependent().get_cf(handle, key).map_err(failed)?;
-                Ok(value.map(Bytes::from))
+                let value = owned.borrow_dependent().get_cf(handle, key);
+                Ok(value.map_err(|error| owned.borrow_owner().damage.observe(error))?.map(Bytes::from))
             }
             Shown::Memory(memory) => memory.get(family, key),
         }
@@ -73,7 +73,7 @@ impl View {
                 let snapshot = owned.borrow_dependent();
                 let steps = handle(owned.borrow_owner().db(), family.name)
                     .map(|handle| snapshot.raw_iterator_cf_opt(handle, options()));
-                Box::new(RocksCursor { steps, family })
+                Box::new(RocksCursor { steps, family, damage: &owned.borrow_owner().damage })
             }
             Shown::Memory(memory) => memory.cursor(family),
         }

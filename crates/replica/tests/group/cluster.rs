@@ -143,7 +143,7 @@ pub struct Node {
 /// A node that is not running.
 pub struct Down {
     member: Member,
-    dir: TempDir,
+    pub dir: TempDir,
     /// The newest format its build reads.
     pub newest: u8,
 }

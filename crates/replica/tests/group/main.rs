@@ -2,6 +2,7 @@
 
 mod catching_up;
 mod cluster;
+mod damage;
 mod hung;
 mod partition;
 mod promises;

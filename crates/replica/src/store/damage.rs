@@ -1,0 +1,54 @@
+//! The record that a database is damaged: a file in its directory, which disappears when the database is replaced.
+
+use super::{database::failed, files};
+use crate::machine::StoreError;
+use rocksdb::ErrorKind;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
+
+const FILE: &str = "DAMAGED";
+
+pub(crate) struct DamageRecord {
+    path: PathBuf,
+    reason: OnceLock<String>,
+}
+
+impl DamageRecord {
+    /// Reads the record of the database in `dir`.
+    pub fn load(dir: &Path) -> Result<Self, StoreError> {
+        let path = dir.join(FILE);
+        let reason = match fs::read(&path) {
+            Ok(text) => String::from_utf8_lossy(&text).into_owned().into(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
+            Err(error) => return Err(super::failed("read", &path, &error)),
+        };
+        Ok(Self { path, reason })
+    }
+
+    /// The first damage that was found.
+    pub fn reason(&self) -> Option<&str> {
+        self.reason.get().map(String::as_str)
+    }
+
+    /// Records damage. The first call blocks until the record is durable.
+    pub fn set(&self, reason: &str) {
+        self.reason.get_or_init(|| {
+            tracing::error!(reason, "this node's copy of the index is damaged");
+            if let Err(error) = files::replace(&self.path, reason.as_bytes()) {
+                tracing::error!(%error, "cannot record the damage of the index on disk");
+            }
+            reason.to_owned()
+        });
+    }
+
+    /// Converts an error of the database, and records it if it reports corruption.
+    pub fn observe(&self, error: rocksdb::Error) -> StoreError {
+        if error.kind() == ErrorKind::Corruption {
+            self.set(error.as_ref());
+        }
+        failed(error)
+    }
+}

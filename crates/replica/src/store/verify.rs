@@ -1,0 +1,102 @@
+//! Reads every row of a checkpoint, which makes RocksDB verify the checksums of its blocks and blobs.
+
+use super::{memory::MemoryDatabase, options};
+use crate::{
+    limits::{SCRUB_IDLE_FACTOR, VERIFY_STEP_BYTES},
+    resources::Resources,
+};
+use bulkhead_service::{Env, env::BlockingError};
+use rocksdb::{Cache, ColumnFamilyDescriptor, DB, ErrorKind, ReadOptions};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VerifyError {
+    #[error("the checkpoint is damaged: {0}")]
+    Damaged(String),
+    #[error("cannot read the checkpoint: {0}")]
+    Unreadable(rocksdb::Error),
+    #[error(transparent)]
+    Interrupted(#[from] BlockingError),
+}
+
+impl From<rocksdb::Error> for VerifyError {
+    fn from(error: rocksdb::Error) -> Self {
+        // RocksDB reports the error number of a bad sector only as text.
+        let is_bad_sector = error.kind() == ErrorKind::IOError && error.as_ref().ends_with("Input/output error");
+        if is_bad_sector || error.kind() == ErrorKind::Corruption {
+            Self::Damaged(error.into_string())
+        } else {
+            Self::Unreadable(error)
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Reads at full speed.
+    Installation,
+    /// Pauses between reads, and bypasses the page cache if the file system allows it.
+    Scrub,
+}
+
+/// Verifies the database in `dir` without changing it.
+pub(crate) async fn verify(dir: PathBuf, purpose: Purpose, env: &Env) -> Result<(), VerifyError> {
+    if MemoryDatabase::is_in(&dir) {
+        return Ok(());
+    }
+    let open = move || match purpose {
+        Purpose::Installation => Scan::open(&dir, false),
+        Purpose::Scrub => Scan::open(&dir, true).or_else(|_| Scan::open(&dir, false)),
+    };
+    let mut scan = env.tasks.blocking(open).await??;
+
+    while !scan.families.is_empty() {
+        let started_at = env.clock.now();
+        scan = env.tasks.blocking(move || scan.step().map(|()| scan)).await??;
+        if purpose == Purpose::Scrub {
+            tokio::time::sleep((env.clock.now() - started_at) * SCRUB_IDLE_FACTOR).await;
+        }
+    }
+    Ok(())
+}
+
+struct Scan {
+    db: DB,
+    /// The families that are still to be read, from last to first.
+    families: Vec<String>,
+    next_key: Vec<u8>,
+}
+
+impl Scan {
+    fn open(dir: &Path, is_direct: bool) -> Result<Self, rocksdb::Error> {
+        let resources = Resources::default();
+        let mut options = options::of_database(resources);
+        options.set_use_direct_reads(is_direct);
+
+        let cache = Cache::new_lru_cache(VERIFY_STEP_BYTES);
+        let families = DB::list_cf(&options, dir)?;
+        let descriptors =
+            families.iter().map(|name| ColumnFamilyDescriptor::new(name, options::of_family(false, &cache, resources)));
+        let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors, false)?;
+        Ok(Self { db, families, next_key: Vec::new() })
+    }
+
+    fn step(&mut self) -> Result<(), rocksdb::Error> {
+        let Some(name) = self.families.last() else { return Ok(()) };
+        let family = self.db.cf_handle(name).expect("all families were opened");
+        let mut rows = self.db.raw_iterator_cf_opt(family, ReadOptions::default());
+        rows.seek(std::mem::take(&mut self.next_key));
+
+        let mut bytes = 0;
+        while let Some((key, value)) = rows.item() {
+            if bytes >= VERIFY_STEP_BYTES {
+                self.next_key = key.to_vec();
+                return Ok(());
+            }
+            bytes += key.len() + value.len();
+            rows.next();
+        }
+        self.families.pop();
+        rows.status()
+    }
+}
