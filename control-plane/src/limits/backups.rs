@@ -66,3 +66,5 @@ pub const EPOCHS_SKIPPED: u64 = 1_000;
 /// The longest interval of backups, and the most days of the other settings.
 pub const EVERY_HOURS_MAX: u32 = 7 * 24;
 pub const DAYS_MAX: u32 = 3_650;
+/// The skipped chunks that an index lists. A complete chain with this many is not extended.
+pub const SKIPPED_CHUNKS_MAX: usize = 4_096;

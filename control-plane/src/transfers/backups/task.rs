@@ -118,6 +118,8 @@ pub struct RestoreAccount {
     pub outcome: RestoreOutcome,
     /// The damage that the control plane has recorded last.
     pub skip: Option<LostBlobs>,
+    #[serde(default)]
+    pub is_drill: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -143,7 +145,7 @@ impl Task for RestoreAccount {
         Box::pin(async move {
             let ([link], mut outcome) = (run.links()?, self.outcome);
             let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, link, run.pace.clone());
+            let reader = Reader::new(&archive, &chain, link, run.pace.clone(), self.is_drill);
             let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
             let ended = reader.import((self.began, &self.secrets), self.skip, &mut outcome, &progress).await;
             let state =
@@ -169,7 +171,7 @@ impl Task for RestoreObjects {
         Box::pin(async move {
             let ([link], mut outcome) = (run.links()?, RestoreOutcome::default());
             let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
-            let reader = Reader::new(&archive, &chain, link, run.pace.clone());
+            let reader = Reader::new(&archive, &chain, link, run.pace.clone(), true);
             let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
             let result = reader.put_back(&self.wanted, &mut outcome, &progress).await;
             let state = Restoring { outcome, has_found_damage: reader.has_found_damage(), lost: None };

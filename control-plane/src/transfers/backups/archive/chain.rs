@@ -34,6 +34,9 @@ pub struct Summary {
     /// The account's name. Earlier builds did not write it.
     #[serde(default)]
     pub name: Option<String>,
+    /// The blob, index and length of the chunks that were damaged in the cell. Earlier builds did not list them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<(u128, u32, u32)>,
 }
 
 /// An empty file in a chain's directory.
@@ -229,6 +232,11 @@ impl Chain {
     ) -> Result<Page, BackupError> {
         let file = self.index(number);
         Page::decode(self.record(archive, &file, range, &format!("page {step}")).await?).ok_or_else(|| damaged(&file))
+    }
+
+    /// The chunks in [`Summary::skipped`] of all indexes.
+    pub fn skipped(&self) -> Vec<(u128, u32, u32)> {
+        self.summaries.iter().flat_map(|(summary, _)| summary.skipped.iter().copied()).collect()
     }
 
     pub(super) fn packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {

@@ -45,6 +45,8 @@ pub struct Reader<'r> {
     link: &'r Link,
     pace: Pace,
     has_found_damage: AtomicBool,
+    /// Whether a chunk that the backup has skipped counts as damage. Otherwise its object is restored without it.
+    requires_all_chunks: bool,
 }
 
 /// Records a skipped item, unless it is already listed.
@@ -66,8 +68,16 @@ pub struct Selection {
 }
 
 impl<'r> Reader<'r> {
-    pub fn new(archive: &'r Archive, chain: &'r Chain, link: &'r Link, pace: Pace) -> Self {
-        Self { archive, chain, packs: chain.packs().collect(), link, pace, has_found_damage: AtomicBool::new(false) }
+    pub fn new(archive: &'r Archive, chain: &'r Chain, link: &'r Link, pace: Pace, requires_all_chunks: bool) -> Self {
+        Self {
+            archive,
+            chain,
+            packs: chain.packs().collect(),
+            link,
+            pace,
+            has_found_damage: AtomicBool::new(false),
+            requires_all_chunks,
+        }
     }
 
     /// Whether a chunk of the backup was damaged or missing.
@@ -75,32 +85,31 @@ impl<'r> Reader<'r> {
         self.has_found_damage.load(Ordering::Relaxed)
     }
 
+    async fn chunk(&self, stored: (Blob, u64), chunk: (u32, u32)) -> Result<Bytes, BackupError> {
+        let bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
+        self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
+        if self.requires_all_chunks && bytes.as_ref().is_ok_and(Bytes::is_empty) {
+            let why = "not in the backup, because it was damaged when the backup was made".into();
+            return Err(BackupError::Damaged { file: "the object".into(), why });
+        }
+        bytes
+    }
+
     /// Makes a call whose receipt may ask for chunks of the page, and gives the cell those.
     async fn send(&self, page: &Page, call: &Call) -> Result<Status, BackupError> {
         let link = self.link.fork();
-        self.send_chunks(page, &link, link.call(call).await?, false).await
+        self.send_chunks(page, &link, link.call(call).await?).await
     }
 
-    /// Sends the chunks that a receipt asks for to the node that has issued it. With `must_be_whole`, fails at a chunk that the backup has skipped.
-    async fn send_chunks(
-        &self,
-        page: &Page,
-        link: &Link,
-        receipt: Receipt,
-        must_be_whole: bool,
-    ) -> Result<Status, BackupError> {
+    /// Sends the chunks that a receipt asks for to the node that has issued it.
+    async fn send_chunks(&self, page: &Page, link: &Link, receipt: Receipt) -> Result<Status, BackupError> {
         let failed = Mutex::new(None);
         let read = |blob: Blob, chunk| {
             let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
             async move {
                 let stored =
                     stored.ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
-                let mut bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
-                self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
-                if must_be_whole && bytes.as_ref().is_ok_and(Bytes::is_empty) {
-                    let why = "not in the backup, because it was damaged when the backup was made".into();
-                    bytes = Err(BackupError::Damaged { file: "the object".into(), why });
-                }
+                let bytes = self.chunk(stored, chunk).await;
                 bytes.map(Chunk::new).map_err(|error| Failure::Transient(failed.lock().insert(error).to_string()))
             }
             .boxed()
@@ -154,7 +163,7 @@ impl<'r> Reader<'r> {
         let (mut lost, mut named) = (Vec::new(), HashSet::new());
         for &(blob, offset) in &page.head.blobs {
             for chunk in blob.chunks() {
-                match self.chain.chunk(self.archive, &self.packs, (blob, offset), chunk).await {
+                match self.chunk((blob, offset), chunk).await {
                     Ok(_) => {}
                     Err(damage @ BackupError::Damaged { .. }) => {
                         for holder in holders(page, blob.id) {
@@ -254,7 +263,7 @@ impl<'r> Reader<'r> {
             let since = self.pace.clock.now();
             match link.call(&Call::RestoreObject(Box::new(call.clone()))).await? {
                 ObjectRestore::Storing(receipt) => {
-                    return self.send_chunks(page, &link, receipt, true).await.map(|_| Ok(object.size));
+                    return self.send_chunks(page, &link, receipt).await.map(|_| Ok(object.size));
                 }
                 ObjectRestore::Skipped(why) => return Ok(Err(why)),
                 ObjectRestore::Intact { next, bytes } => {

@@ -7,7 +7,9 @@ use super::{
     Archive, BackupError, ChainHandle, Event, SecretsKey,
     chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
 };
-use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
+use crate::limits::backups::{
+    INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES, SKIPPED_CHUNKS_MAX,
+};
 use bulkhead_api::BackupPoint;
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::{
@@ -57,6 +59,7 @@ pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>)
         if chain.summaries.len() < handle.indexes {
             return Err(archive.differs(&chain.path));
         }
+        check_skipped_chunks(&chain, source.link).await?;
         let mut writer = Writer::new(archive, source, chain);
         let error = match writer.run().await {
             Ok(point) => return Ok(point),
@@ -68,6 +71,29 @@ pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>)
             return Err(error);
         }
     }
+}
+
+/// Refuses to extend a backup unless the cell confirms that every chunk missing from it is still unrecoverable.
+/// Unchanged objects are not exported again, so only a full backup can add a chunk that has returned.
+async fn check_skipped_chunks(chain: &Chain, link: &Link) -> Result<(), BackupError> {
+    let skipped = chain.skipped();
+    if skipped.len() >= SKIPPED_CHUNKS_MAX && !chain.points().is_empty() {
+        return Err(BackupError::Refused("the previous backup lacks too many chunks".into()));
+    }
+    for (blob, index, len) in skipped {
+        match link.chunk(blob, (index, len)).await {
+            Ok(chunk) if chunk.is_skipped() => {}
+            Ok(_) => {
+                return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
+            }
+            Err(error) => {
+                return Err(BackupError::Refused(format!(
+                    "cannot check a chunk that the previous backup lacks: {error}"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 struct Writer<'w> {
@@ -123,6 +149,7 @@ impl<'w> Writer<'w> {
             blobs: Vec::new(),
             point: None,
             name: Some(name.clone()),
+            skipped: Vec::new(),
         }
     }
 
@@ -187,10 +214,10 @@ impl<'w> Writer<'w> {
         let new: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
         let chunks = new.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
         let read = |(blob, chunk): (Blob, (u32, u32))| {
-            async move { (blob, chunk.1, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
+            async move { (blob, chunk, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
         };
         let (mut chunks, mut bytes) = (stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed(), 0);
-        while let Some((blob, len, chunk)) = chunks.next().await {
+        while let Some((blob, (index, len), chunk)) = chunks.next().await {
             let chunk = match chunk {
                 Ok(chunk) if chunk.is_whole() || chunk.is_skipped() => chunk,
                 Ok(_) => return Ok(Err(Failure::Transient("a chunk was corrupted in transit".into()))),
@@ -198,6 +225,9 @@ impl<'w> Writer<'w> {
             };
             let offset = self.offset + self.pack.len() as u64;
             offsets.entry(blob.id).or_insert(offset);
+            if chunk.is_skipped() && self.summary.skipped.len() < SKIPPED_CHUNKS_MAX {
+                self.summary.skipped.push((blob.id, index, len));
+            }
             let (place, plain) = match chunk.is_skipped() {
                 true => (super::damage::skipped_place(offset), vec![0; len as usize].into()),
                 false => (format!("chunk {offset}"), chunk.bytes.clone()),

@@ -187,6 +187,10 @@ async fn read_backup(
         Err(BackupError::Damaged { .. }) => true,
         // The builds of the worker and the cell do not match.
         Err(BackupError::Refused(why)) if Failure::Permanent(why.clone()).is_unreadable() => transfer.has_found_damage,
+        // A full backup would skip the same chunks. The next backup checks whether they have returned.
+        Err(BackupError::Refused(_)) if outcome.left_out > 0 && !chain.skipped().is_empty() => {
+            transfer.has_found_damage
+        }
         Err(BackupError::Refused(_)) if is_drill && check_wanted(cx, account).is_ok() => true,
         Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
             transfer.has_found_damage
@@ -218,9 +222,11 @@ impl Transfer<'_> {
         began: Epoch,
         outcome: &mut RestoreOutcome,
     ) -> Result<(), BackupError> {
+        let is_drill = matches!(self.restore.what, Restored::Drill { .. });
         let mut skip = None;
         loop {
-            let task = |chain, secrets| RestoreAccount { chain, secrets, began, outcome: outcome.clone(), skip };
+            let task =
+                |chain, secrets| RestoreAccount { chain, secrets, began, outcome: outcome.clone(), skip, is_drill };
             let (chain, access) = (self.archive.handle(chain), access(link, Grant::Restore { began }));
             let job = jobs::with_secrets(self.cx, (self.archive, chain), access, task).await?;
             skip = self.follow(job, outcome).await?;

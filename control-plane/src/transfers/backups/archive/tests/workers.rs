@@ -127,7 +127,14 @@ async fn a_restore_skips_damaged_objects_only_when_it_is_told_to() {
     let (setup, archive, point, chain) = with_one_backup().await;
     fs::remove_file(setup.pack(&point)).expect("removable");
     let secrets = SecretsKey::Plain(archive.secrets(&chain).expect("the master key"));
-    let task = RestoreAccount { chain, secrets, began: Epoch(1), outcome: RestoreOutcome::default(), skip: None };
+    let task = RestoreAccount {
+        chain,
+        secrets,
+        began: Epoch(1),
+        outcome: RestoreOutcome::default(),
+        skip: None,
+        is_drill: false,
+    };
     // The first report is lost.
     setup.run(task.clone()).await.expect("accepted");
     let found = setup.run(task.clone()).await.expect("accepted").state;
