@@ -62,6 +62,18 @@ pub enum DamageCall {
     FindBodies { page: Bytes, names: Vec<ChunkName> },
     /// Returns whether [`Self::Read`] would return the chunk.
     Has(ChunkName),
+    /// As [`Call::Inspect`](crate::call::Call::Inspect), but returns an [`Inspection`].
+    Inspect { from: Option<Bytes> },
+}
+
+/// The result of reading a part of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inspection {
+    /// Where to continue; `None` at the end.
+    pub next: Option<Bytes>,
+    pub bytes: u64,
+    /// The unrecoverable chunks, each with its id and name as in [`LostChunk`].
+    pub skipped: Vec<((u128, u32), Option<ChunkName>)>,
 }
 
 impl Chunk {

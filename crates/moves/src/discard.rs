@@ -6,7 +6,9 @@
 use crate::{
     Link, Order, Pace, Presence,
     call::{Call, Failure, Status, Terms},
+    damage::{ChunkName, DamageCall},
     kept,
+    limits::ORDER_TIMEOUT,
 };
 use bulkhead_model::{CellId, Epoch};
 use bytes::Bytes;
@@ -61,7 +63,11 @@ impl Verification {
             }
             *self = Self { survivor, next: None };
         }
-        if let Some(next) = kept::inspect(home, self.next.clone(), pace).await? {
+        let inspection = kept::inspect(home, self.next.clone(), pace).await?;
+        for (id, name) in inspection.skipped {
+            check_copy_lacks(home, copy, id, name).await?;
+        }
+        if let Some(next) = inspection.next {
             self.next = Some(next);
             return Ok(None);
         }
@@ -73,6 +79,21 @@ impl Verification {
         *self = Self::default();
         Ok(Some(DiscardProof::Verified { cell: home.cell.clone(), epoch }))
     }
+}
+
+/// Fails if `copy` may have a chunk that `home` considers unrecoverable. A disk may have returned since that verdict.
+async fn check_copy_lacks(home: &Link, copy: &Link, id: (u128, u32), name: Option<ChunkName>) -> Result<(), Failure> {
+    let Some(name) = name else {
+        return Err(Failure::Transient("an unfinished upload is damaged, and the copy may have its data".into()));
+    };
+    if !copy.call::<bool>(&Call::Damage(DamageCall::Has(name))).await? {
+        return Ok(());
+    }
+
+    // Withdrawing the verdict starts a new search. Nodes that miss this call receive it in the next attempt.
+    let withdrawal = DamageCall::Searched { repaired: vec![id], unrecoverable: Vec::new() };
+    home.call_all::<()>(&Call::Damage(withdrawal), ORDER_TIMEOUT).await;
+    Err(Failure::Transient("a damaged object is being repaired from the copy".into()))
 }
 
 /// The epoch at which a cell serves the account.

@@ -4,6 +4,7 @@
 use crate::{
     Link, Pace,
     call::{Call, Failure},
+    damage::{DamageCall, Inspection},
     series::{self, Interruption, Series},
     transfer,
 };
@@ -24,13 +25,20 @@ pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Re
     Ok(moved.has_caught_up)
 }
 
-/// Has the account's `home` read some more of its bytes. Returns where to continue; `None` when it has found everything.
+/// Has the account's `home` read some more of its bytes.
 ///
 /// # Errors
 /// When something cannot be read.
-pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Option<Bytes>, Failure> {
+pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Inspection, Failure> {
     let since = pace.clock.now();
-    let (next, bytes): (Option<Bytes>, u64) = home.call(&Call::Inspect { from }).await?;
-    tokio::time::sleep_until(since + pace.of(bytes)).await;
-    Ok(next)
+    let inspection = match home.call(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await {
+        // Older builds do not report the chunks that they skip.
+        Err(failure) if failure.is_unreadable() => {
+            let (next, bytes) = home.call(&Call::Inspect { from }).await?;
+            Inspection { next, bytes, skipped: Vec::new() }
+        }
+        result => result?,
+    };
+    tokio::time::sleep_until(since + pace.of(inspection.bytes)).await;
+    Ok(inspection)
 }

@@ -118,7 +118,7 @@ impl Grant {
             | Call::IsProvisional
             | Call::PutBack { .. }
             | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
-            | Call::Damage(DamageCall::Searched { .. } | DamageCall::Has(_))
+            | Call::Damage(DamageCall::Searched { .. } | DamageCall::Has(_) | DamageCall::Inspect { .. })
             | Call::Rescue(rescue::Call::List { .. } | rescue::Call::Merge { .. } | rescue::Call::Download { .. }) => {
                 false
             }

@@ -4,7 +4,7 @@
 //! A pack can have thousands of references. Once an inspection has seen sharing, it therefore skips all blobs that have a [`SharedBlob`], and reads each of
 //! them once at its end.
 
-use super::{Moves, error::MoveError, export::bucket_from};
+use super::{Moves, damage::names, error::MoveError, export::bucket_from};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::Refusal,
@@ -17,10 +17,12 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{INSPECTED_BYTES, INSPECTED_ROWS, INSPECTED_SHARED_BLOBS, PAGE_BYTES_MAX};
+use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     Presence,
     call::{self, Blob},
+    damage::Inspection,
 };
 use bulkhead_replica::{Reader as _, StoreError};
 use bytes::Bytes;
@@ -52,22 +54,24 @@ struct Place {
 type Work = (Vec<(BlobId, u32, u32)>, Option<Place>);
 
 impl Moves {
-    /// Returns where to continue, and how many bytes were read.
-    pub(super) async fn inspect(
-        &self,
-        account: AccountId,
-        from: Option<Bytes>,
-    ) -> Result<(Option<Bytes>, u64), MoveError> {
+    pub(super) async fn inspect(&self, account: AccountId, from: Option<Bytes>) -> Result<Inspection, MoveError> {
         // Older builds send a place without the flag, and ignore the flag when they receive it.
         let decode = |from: Bytes| call::decode::<(Place, bool)>(&[&from[..], &[0]].concat());
         let (from, mut has_skipped) = from.map(decode).transpose()?.unwrap_or_default();
         let work = move |view: &IndexView| Ok((plan(view, account, from, &mut has_skipped)?, has_skipped));
         let (((chunks, next), has_skipped), _) = self.read(work).await?;
-        let mut read = 0;
+
+        let next = next.map(|next| call::encode(&(next, has_skipped)));
+        let mut inspection = Inspection { next, bytes: 0, skipped: Vec::new() };
         for (blob, index, len) in chunks {
-            read += self.read_chunk(blob.into(), index, len).await?.bytes.len() as u64;
+            let chunk = self.read_chunk(blob.into(), index, len).await?;
+            inspection.bytes += chunk.bytes.len() as u64;
+            if chunk.is_skipped() {
+                let (owner, _) = self.read(move |view| Ok(names::of(view.reader(), chunk_id(blob, index))?)).await?;
+                inspection.skipped.extend(owner.map(|owner| ((blob.into(), index), owner.name)));
+            }
         }
-        Ok((next.map(|next| call::encode(&(next, has_skipped))), read))
+        Ok(inspection)
     }
 }
 

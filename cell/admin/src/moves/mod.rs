@@ -174,7 +174,7 @@ impl Moves {
             }
             Call::AwaitEndpointUploads { epoch } => encode(Ok(hold(epoch, &[Via::Endpoint]).await)),
             Call::Prove => encode(self.prove(account).await),
-            Call::Inspect { from } => encode(self.inspect(account, from).await),
+            Call::Inspect { from } => encode(self.inspect(account, from).await.map(|read| (read.next, read.bytes))),
             Call::Pin { follower } => encode(self.pin(account, follower).await),
             Call::Forget { step } => encode(self.forget(account, step, None).await),
             Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),

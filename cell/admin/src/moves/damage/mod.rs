@@ -43,6 +43,7 @@ impl Moves {
         match call {
             DamageCall::Read(name) => encode(self.read_named(account, name).await),
             DamageCall::Has(name) => encode(self.read_named(account, name).await.map(|chunk| chunk.is_some())),
+            DamageCall::Inspect { from } => encode(self.inspect(account, from).await),
             DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
             DamageCall::FindBodies { page, names } => encode(find_bodies(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {

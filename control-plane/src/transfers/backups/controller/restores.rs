@@ -330,7 +330,7 @@ async fn compare(
 /// Has the cell read all bytes of the copy.
 async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
-    while let Some(next) = kept::inspect(link, from, &pace(cx)).await? {
+    while let Some(next) = kept::inspect(link, from, &pace(cx)).await?.next {
         from = Some(next);
     }
     Ok(())
