@@ -303,6 +303,17 @@ impl ChunkIndex {
         ids
     }
 
+    /// The first `max` chunks without an intact record.
+    pub fn list_corrupt(&self, max: usize) -> Vec<ChunkId> {
+        self.tables.read().corrupt.keys().take(max).map(|key| (*key).into()).collect()
+    }
+
+    /// Whether the copy or a shard of a chunk has only a damaged record.
+    pub fn is_corrupt(&self, chunk: ChunkId) -> bool {
+        let of_blob = Key::from(chunk)..=Key::from(ChunkId { index: u32::MAX, ..chunk });
+        self.tables.read().corrupt.range(of_blob).any(|(key, _)| ChunkId::from(*key).whole() == chunk)
+    }
+
     /// Forgets the damaged record of a chunk that has a copy on another disk.
     pub fn settle(&self, id: ChunkId) {
         self.tables.write().settle(id.into());

@@ -72,7 +72,7 @@ pub struct Jobs {
     pub days: Days,
     /// Every byte is read within this period.
     pub scrub: Duration,
-    /// Where older builds save the progress of scrub. Each disk's progress is saved next to it.
+    /// Where older builds save the progress of scrub. Each disk's progress and the damage found are saved next to it.
     pub scrub_file: PathBuf,
     /// Pause between two censuses.
     pub census: Duration,
@@ -93,8 +93,9 @@ impl Jobs {
         runner.start(epochs::Epochs { index, env });
         runner.start(garbage::Garbage::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census));
+        let damage_file = scrub_file.with_file_name("damaged.json");
         runner.start(scrub::Scrub::new(cx.clone(), scrub, scrub_file));
-        runner.start(repair::Repair(cx.clone()));
+        runner.start(repair::Repair::new(cx.clone(), Some(damage_file)));
         runner.start(compact::Compaction::new(cx.clone()));
         runner.start(purge::PurgeAccounts::new(cx.clone(), purges));
         runner.start(queues::KeepQueues::new(cx.clone(), capacity.clone()));

@@ -111,3 +111,7 @@ pub const TRANSITIONED_BYTES_PER_PAGE: usize = 256 << 10;
 pub const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a command of a pass is tried.
 pub const LIFECYCLE_TRIES: usize = 10;
+/// The damaged copies and shards that a node remembers across a restart. Scrub finds any others again.
+pub const DAMAGE_SAVED_MAX: usize = 32_768;
+/// How many of them are read again before each round of repair.
+pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;

@@ -192,7 +192,7 @@ impl Destination<'_> {
         // Tenants deduplicate existing objects by copying them.
         let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.pieces > 0);
         // Reading a damaged source makes the copy fail, instead of replacing an intact object.
-        if (!is_packed && self.deduplicates(Some(len))?) || runs.iter().any(|run| is_lost(self.cell, run)) {
+        if (!is_packed && self.deduplicates(Some(len))?) || runs.iter().any(|run| may_be_lost(self.cell, run)) {
             return Ok(None);
         }
         let assembly: Assembly = runs.into_iter().collect();
@@ -204,9 +204,10 @@ impl Destination<'_> {
     }
 }
 
-/// Whether this node knows that a chunk of the run is damaged on all nodes.
-pub(super) fn is_lost(cell: &NodeContext, run: &Run) -> bool {
+/// Whether a chunk of the run is lost, or is damaged on this node and not yet repaired.
+pub(super) fn may_be_lost(cell: &NodeContext, run: &Run) -> bool {
     let segments = run.source.map(|source| source.segment).into_iter().collect();
     Slices::new(segments, run.offset..run.offset + run.len, u32::MAX)
-        .any(|slice| cell.chunks.repairs().is_lost(chunk_id(slice.blob, slice.chunk.index)))
+        .map(|slice| chunk_id(slice.blob, slice.chunk.index))
+        .any(|chunk| cell.chunks.repairs().is_lost(chunk) || cell.chunks.local().is_damaged(chunk))
 }

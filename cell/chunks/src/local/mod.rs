@@ -99,6 +99,16 @@ impl LocalStore {
         self.disk_of(id).is_some()
     }
 
+    /// Up to `max` copies and shards that are damaged and have not been repaired.
+    pub fn damaged(&self, max: usize) -> Vec<ChunkId> {
+        self.set.disks.load().iter().flat_map(|disk| disk.parts.index.list_corrupt(max)).take(max).collect()
+    }
+
+    /// Whether the copy or a shard of a chunk is among the [damaged](Self::damaged) ones.
+    pub fn is_damaged(&self, chunk: ChunkId) -> bool {
+        self.set.disks.load().iter().any(|disk| disk.parts.index.is_corrupt(chunk))
+    }
+
     /// Increases whenever the node has to look for missing chunks, usually because a disk left or entered service.
     pub fn losses(&self) -> u64 {
         self.set.losses.load(SeqCst)

@@ -5,6 +5,7 @@
 
 mod plan;
 mod round;
+mod saved;
 
 #[cfg(test)]
 mod load_tests;
@@ -22,7 +23,8 @@ use bulkhead_service::limits::JOB_RETRY_MAX;
 pub(crate) use plan::{Need, need};
 pub(crate) use round::writable_disks;
 use round::{Round, Tally};
-use std::{sync::Arc, time::Duration};
+use saved::SavedDamage;
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
 /// Why a round of repair made no copy.
@@ -34,7 +36,10 @@ pub enum RepairError {
     Stuck { failed: usize },
 }
 
-pub struct Repair(pub Context);
+pub struct Repair {
+    cx: Context,
+    damage: Option<SavedDamage>,
+}
 
 impl Job for Repair {
     const NAME: &'static str = "repair";
@@ -42,14 +47,20 @@ impl Job for Repair {
 
     /// Makes the copies it can, until the round is over.
     async fn step(&mut self) -> Result<Duration, RepairError> {
-        let waiting = self.0.chunks.repairs().list();
-        if waiting.is_empty() || self.0.chunks.topology().is_none() {
-            self.0.figures.without_source(0);
-            self.0.chunks.repairs().set_unavailable([]);
+        if let Some(damage) = &mut self.damage
+            && let Err(error) = damage.update(&self.cx.chunks, &self.cx.env).await
+        {
+            tracing::error!(%error, "cannot update the saved list of damaged chunks");
+        }
+
+        let waiting = self.cx.chunks.repairs().list();
+        if waiting.is_empty() || self.cx.chunks.topology().is_none() {
+            self.cx.figures.without_source(0);
+            self.cx.chunks.repairs().set_unavailable([]);
             return Ok(REPAIR_INTERVAL);
         }
         let missing = self.needed(waiting).await?;
-        let Context { chunks, figures, env, .. } = &self.0;
+        let Context { chunks, figures, env, .. } = &self.cx;
         let ceiling = |class| self.ceiling(class);
         let Tally { made, failed, lost, unavailable, waiting } =
             Round::new(chunks, figures, &env.clock, &ceiling).run(&missing).await;
@@ -65,22 +76,27 @@ impl Job for Repair {
     }
 
     fn woken_by(&self) -> Option<Arc<Notify>> {
-        Some(Arc::clone(&self.0.figures.found_missing))
+        Some(Arc::clone(&self.cx.figures.found_missing))
     }
 
     fn progress(&self) -> Progress {
-        let repair = self.0.figures.snapshot().repair;
-        let backlog = self.0.chunks.repairs().len() as u64;
+        let repair = self.cx.figures.snapshot().repair;
+        let backlog = self.cx.chunks.repairs().len() as u64;
         [("backlog", backlog), ("copies", repair.copies), ("without source", repair.without_source)].into()
     }
 }
 
 impl Repair {
+    /// Damaged copies are remembered across restarts in `damage_file`.
+    pub fn new(cx: Context, damage_file: Option<PathBuf>) -> Self {
+        Self { cx, damage: damage_file.map(SavedDamage::new) }
+    }
+
     /// Returns the missing copies whose chunks are referenced. Removes those that nobody needs from the queue.
     async fn needed(&self, waiting: Vec<MissingChunk>) -> Result<Vec<(MissingChunk, RepairRequest)>, IndexError> {
-        let view = self.0.index.read(self.0.env.clock.now() + SURVEY_TIMEOUT).await?;
-        let grace = self.0.grace;
-        let answers = blocking(&self.0.env.tasks, move || {
+        let view = self.cx.index.read(self.cx.env.clock.now() + SURVEY_TIMEOUT).await?;
+        let grace = self.cx.grace;
+        let answers = blocking(&self.cx.env.tasks, move || {
             let bytes = Bytes::new(view, grace)?;
             waiting.into_iter().map(|copy| Ok((copy, need(&bytes, copy.chunk)?))).collect::<Result<Vec<_>, _>>()
         });
@@ -88,11 +104,11 @@ impl Repair {
         for (copy, need) in answers.await? {
             match need {
                 Need::Copy(wanted) => {
-                    self.0.chunks.repairs().judged(&copy, true);
+                    self.cx.chunks.repairs().judged(&copy, true);
                     missing.push((copy, wanted));
                 }
-                Need::Later => self.0.chunks.repairs().judged(&copy, false),
-                Need::Nothing => self.0.chunks.repairs().settle(&copy),
+                Need::Later => self.cx.chunks.repairs().judged(&copy, false),
+                Need::Nothing => self.cx.chunks.repairs().settle(&copy),
             }
         }
         Ok(missing)
@@ -100,7 +116,7 @@ impl Repair {
 
     /// The highest rate for the whole node, in bytes per second.
     fn ceiling(&self, class: Class) -> u64 {
-        let Context { chunks, tenants, settings, .. } = &self.0;
+        let Context { chunks, tenants, settings, .. } = &self.cx;
         let setting = settings.number(&REPAIR_RATE, None);
         if class == Class::Background && tenants.saturate_node() {
             return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disks(chunks) as u64);

@@ -119,7 +119,7 @@ fn find(
         if let Layout::Segments(segments) = &source.layout {
             weight = weight.saturating_add(manifest::weight(segments.len(), runs.len() + source.parts.len()));
         }
-        if runs.iter().any(|run| written::is_lost(cell, run)) {
+        if runs.iter().any(|run| written::may_be_lost(cell, run)) {
             return Err(ArchiveError::NotShareable("its data is damaged"));
         }
         Ok(Item { caller, keys: [from, to], source })

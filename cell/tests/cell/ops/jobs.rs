@@ -32,7 +32,7 @@ pub fn look_after(node: &TestNode) -> Arc<Figures> {
     let figures = Arc::clone(&cx.figures);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
     runner.start(Compaction::new(cx.clone()));
-    runner.start(Repair(cx));
+    runner.start(Repair::new(cx, None));
     figures
 }
 
@@ -83,7 +83,7 @@ async fn a_census_that_waits_for_repair_counts_the_missing_bytes_and_queues_last
         census.step().await.expect("the index is readable");
     }
     assert_eq!(cx.chunks.repairs().list().iter().map(|copy| copy.chunk).collect::<Vec<_>>(), [all[3]]);
-    Repair(cx.clone()).step().await.expect("repaired");
+    Repair::new(cx.clone(), None).step().await.expect("repaired");
     let bytes_left = cx.figures.repair_outlook(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
     assert_eq!(bytes_left / u64::from(cell.nodes[0].cell.cut.chunk_bytes), 4);
     assert_eq!(cx.figures.missing_copies(&cx.chunks), None, "an empty queue does not make the node complete");

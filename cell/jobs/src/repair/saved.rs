@@ -1,0 +1,71 @@
+//! Remembers damaged copies and shards across restarts.
+//!
+//! Opening a disk lists its records without reading them, so damaged ones would count as intact until the next scrub.
+//! The saved ids only say which records to read again; none is given up because of an earlier verdict.
+
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, Health};
+use bulkhead_cell_limits::{DAMAGE_RECHECKS_PER_ROUND, DAMAGE_SAVED_MAX, REPAIR_TIMEOUT};
+use bulkhead_service::{Env, durable};
+use std::{collections::BTreeSet, fs, io, path::PathBuf};
+
+pub(super) struct SavedDamage {
+    path: PathBuf,
+    /// The contents of the file, once it has been read.
+    saved: Option<BTreeSet<ChunkId>>,
+}
+
+impl SavedDamage {
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, saved: None }
+    }
+
+    /// Saves new damage, and verifies some of the saved records that the disks list as intact.
+    pub async fn update(&mut self, chunks: &ChunkStore, env: &Env) -> io::Result<()> {
+        if self.saved.is_none() {
+            // A file that cannot be read is reported once, and replaced when there is new damage.
+            self.saved = Some(BTreeSet::new());
+            self.saved = Some(self.load(env).await?);
+        }
+        let mut ids = self.saved.clone().unwrap_or_default();
+        let local = chunks.local();
+
+        let deadline = env.clock.now() + REPAIR_TIMEOUT;
+        let listed: Vec<_> = ids.iter().copied().filter(|id| local.has(*id)).take(DAMAGE_RECHECKS_PER_ROUND).collect();
+        for id in listed {
+            match local.verify(id, deadline).await {
+                Ok(Health::Whole { .. }) => drop(ids.remove(&id)),
+                Ok(Health::Damaged { .. } | Health::Missing) => chunks.lacks_here(id),
+                Err(error) => tracing::warn!(chunk = %id, %error, "cannot verify a copy that was damaged earlier"),
+            }
+        }
+
+        // A record that is neither listed nor damaged was freed, unless its disk is out of service.
+        if local.disks().iter().all(|disk| disk.is_in_service()) {
+            ids.retain(|id| local.has(*id));
+        }
+        for id in local.damaged(DAMAGE_SAVED_MAX) {
+            if ids.len() < DAMAGE_SAVED_MAX {
+                ids.insert(id);
+            }
+        }
+        if self.saved.as_ref() == Some(&ids) { Ok(()) } else { self.save(ids, env).await }
+    }
+
+    async fn load(&self, env: &Env) -> io::Result<BTreeSet<ChunkId>> {
+        let path = self.path.clone();
+        let ids: Vec<(u128, u32)> = match env.tasks.blocking(move || fs::read(path)).await.map_err(io::Error::other)? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        Ok(ids.into_iter().map(|(blob, index)| ChunkId { blob, index }).collect())
+    }
+
+    async fn save(&mut self, ids: BTreeSet<ChunkId>, env: &Env) -> io::Result<()> {
+        let bytes = serde_json::to_vec(&Vec::from_iter(ids.iter().map(|id| (id.blob, id.index))))?;
+        let path = self.path.clone();
+        let write = move || durable::replace(&path, durable::ORDINARY, &bytes);
+        env.tasks.blocking(write).await.map_err(io::Error::other)??;
+        self.saved = Some(ids);
+        Ok(())
+    }
+}
