@@ -1,4 +1,6 @@
 //! Reads a range of a chunk from the nearest replica that has it intact. Asks the next one when that fails, or is slow (hedged request).
+//!
+//! After the replicas, it asks the nodes that may have [substituted](crate::put) for them.
 
 use crate::{ChunkId, GetError, ReadError, pace::Class, payload::Blocks, replicate::Shared};
 use bulkhead_cell_limits::READ_HEDGE;
@@ -47,6 +49,7 @@ pub(super) async fn get(
         waiting: replicas.into(),
         running: FuturesUnordered::new(),
         failed: Vec::new(),
+        substitutes: Vec::new(),
     };
     timeout_at(deadline, search.run()).await.unwrap_or(Err(GetError::Deadline))
 }
@@ -60,6 +63,8 @@ struct Search<'a> {
     waiting: VecDeque<Member>,
     running: FuturesUnordered<BoxFuture<'a, (NodeId, Result<Blocks, ReadError>)>>,
     failed: Vec<(NodeId, ReadError)>,
+    /// Empty until a replica has failed.
+    substitutes: Vec<Member>,
 }
 
 impl Search<'_> {
@@ -108,7 +113,12 @@ impl Search<'_> {
             Err(ReadError::Range { range, len }) => return Err(GetError::Range { range, len }),
             Err(error) => error,
         };
-        if matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
+        if self.failed.is_empty() {
+            self.substitutes = self.shared.substitutes(self.id);
+            self.waiting.extend(self.substitutes.iter().cloned());
+        }
+        let is_replica = self.substitutes.iter().all(|substitute| substitute.node != node);
+        if is_replica && matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
             self.shared.lacks(self.id, node);
         }
         metrics::counter!("bulkhead_chunk_reads_elsewhere_total").increment(1);

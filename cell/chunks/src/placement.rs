@@ -82,6 +82,12 @@ impl Topology {
         }
     }
 
+    /// The nodes that are not [replicas](Self::replicas) of a chunk, in an order that depends on the chunk.
+    pub fn substitutes(&self, id: ChunkId) -> Vec<&Member> {
+        let replicas = self.replicas(id);
+        self.ranked_slots(id).filter_map(|slot| self.holder(slot)).filter(|member| !replicas.contains(member)).collect()
+    }
+
     /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
     pub fn shard_holders(&self, chunk: ChunkId, scheme: Scheme) -> Vec<&Member> {
         let mut by_az = BTreeMap::<_, Vec<&Member>>::new();

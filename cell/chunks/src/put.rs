@@ -1,6 +1,9 @@
 //! Sends a chunk to all its replicas at once and acknowledges it when two copies are durable. The third copy continues in the background.
 //!
 //! A peer that recently did not answer is used only when the others cannot make two copies. Missing copies are noted for repair.
+//!
+//! If two replicas are down, another node in one of their AZs stores the second copy. The census frees that copy once
+//! all replicas have the chunk.
 
 use crate::{
     NodeError, PutError,
@@ -25,6 +28,8 @@ struct Round {
     pending: Vec<NodeId>,
     /// Suspect replicas that were not asked yet.
     waiting: VecDeque<Member>,
+    /// All nodes that were asked.
+    asked: Vec<Member>,
     durable: usize,
     failed: Vec<(NodeId, NodeError)>,
 }
@@ -60,6 +65,7 @@ impl Round {
             running: FuturesUnordered::new(),
             pending: Vec::new(),
             waiting: suspect.into(),
+            asked: Vec::new(),
             durable: 0,
             failed: Vec::new(),
         };
@@ -71,6 +77,7 @@ impl Round {
         let (shared, chunk, deadline) = (Arc::clone(&self.shared), self.chunk.clone(), self.deadline);
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
         self.pending.push(member.node);
+        self.asked.push(member.clone());
         let copy = async move { (member.node, shared.copy_to(&member, &chunk, Class::Foreground, deadline).await) };
         self.running.push(copy.instrument(span).boxed());
     }
@@ -82,7 +89,7 @@ impl Round {
         let needed = if is_alone { 1 } else { COPIES_NEEDED };
         while self.durable < needed {
             while self.durable + self.running.len() < needed
-                && let Some(member) = self.waiting.pop_front()
+                && let Some(member) = self.next_target()
             {
                 self.start(member);
             }
@@ -94,6 +101,26 @@ impl Round {
             }
         }
         Ok(())
+    }
+
+    /// Chooses a node in an AZ that has no durable or running copy. Nodes that recently failed come last.
+    fn next_target(&mut self) -> Option<Member> {
+        // A full node is not substituted, because repair could not bring the chunk to it later.
+        let is_down = |asked: &Member| {
+            self.failed.iter().any(|(node, error)| {
+                *node == asked.node && !matches!(error, NodeError::Full | NodeError::Conflict | NodeError::Size { .. })
+            })
+        };
+        let is_eligible = |member: &Member| {
+            self.asked.iter().filter(|asked| asked.az == member.az).all(|asked| asked != member && is_down(asked))
+        };
+
+        let now = self.shared.env.clock.now();
+        let candidates = self.waiting.iter().cloned().chain(self.shared.substitutes(self.chunk.id));
+        let target =
+            candidates.filter(is_eligible).min_by_key(|member| self.shared.breakers.is_suspect(member.node, now))?;
+        self.waiting.retain(|member| *member != target);
+        Some(target)
     }
 
     fn ended(&mut self, node: NodeId, outcome: Result<(), NodeError>) {

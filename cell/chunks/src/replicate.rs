@@ -207,6 +207,15 @@ impl Shared {
         replicas
     }
 
+    /// The nodes that can hold `id` while its replica in their AZ is down. Those that recently failed come last.
+    pub fn substitutes(&self, id: ChunkId) -> Vec<Member> {
+        let Some(topology) = self.topology.load_full() else { return Vec::new() };
+        let now = self.env.clock.now();
+        let mut substitutes: Vec<Member> = topology.substitutes(id).into_iter().cloned().collect();
+        substitutes.sort_by_key(|member| self.breakers.is_suspect(member.node, now));
+        substitutes
+    }
+
     /// A hint at the layout of a chunk. `None` does not prove that the chunk is not coded.
     pub fn local_layout(&self, id: ChunkId) -> Option<Layout> {
         self.layouts.get()?.local(id).unwrap_or_else(|error| {

@@ -28,14 +28,18 @@ fn members() -> Vec<Member> {
 
 struct Cell {
     loopback: Arc<Loopback>,
-    /// Disks of nodes 1, 2 and 3.
+    /// In the order of the nodes.
     disks: Vec<FaultyDisk>,
     stores: Vec<ChunkStore>,
 }
 
 async fn cell() -> Cell {
+    cell_of(members()).await
+}
+
+async fn cell_of(members: Vec<Member>) -> Cell {
     let loopback = Arc::new(Loopback::default());
-    let disks: Vec<_> = (1..=3).map(disk).collect();
+    let disks: Vec<_> = members.iter().map(|member| disk(member.node.0)).collect();
     let mut stores = Vec::new();
     for (node, disk) in (1..).zip(&disks) {
         let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
@@ -107,6 +111,29 @@ async fn a_put_is_never_acknowledged_with_two_dead_nodes() {
     for number in 0..10 {
         let refused = put(&cell.stores[0], number).await;
         assert!(matches!(refused, Err(PutError::NotEnoughReplicas { durable: 0..=1, needed: 2, .. })), "{refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
+    let nine = (1..=9).zip(members().into_iter().cycle()).map(|(node, member)| Member { node: NodeId(node), ..member });
+    let cell = cell_of(nine.collect()).await;
+    let kill = |nodes: &[u64]| nodes.iter().for_each(|node| cell.loopback.remove(NodeId(*node)));
+
+    kill(&[4, 5, 6, 7, 8, 9]);
+    for number in 0..20 {
+        put(&cell.stores[0], number).await.expect("each AZ has a node");
+        assert!(cell.holders(number) >= 2);
+        assert_eq!(get(&cell.stores[1], number).await, Ok(bytes(number, LEN)));
+    }
+
+    kill(&[2, 3]);
+    for node in [4_u8, 7] {
+        cell.loopback.add(NodeId(node.into()), Arc::clone(cell.stores[usize::from(node) - 1].local()));
+    }
+    for number in 20..40 {
+        let refused = put(&cell.stores[0], number).await;
+        assert!(matches!(refused, Err(PutError::NotEnoughReplicas { .. })), "{refused:?}");
     }
 }
 
