@@ -180,9 +180,9 @@ impl DiskStore {
         deadline: Instant,
     ) -> Result<Stored, NodeError> {
         let bytes = chunk.payload.data().len();
-        let size = NodeError::Size { bytes, max: self.config.chunk_bytes };
+        let max = self.config.chunk_bytes_max();
         let permits =
-            u32::try_from(bytes).ok().filter(|len| (1..=self.config.chunk_bytes).contains(len)).ok_or(size)?;
+            u32::try_from(bytes).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes, max })?;
         let write = async {
             let _turn = self.pacer.turn(class, permits.into()).await;
             let budget =

@@ -138,7 +138,7 @@ impl ChunkStore {
     /// [`PutError`] says what was missing. The bytes may be durable somewhere all the same.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
         self.count_operation();
-        let max = self.shared.local.chunk_bytes();
+        let max = self.shared.local.chunk_bytes_max();
         if data.is_empty() || data.len() > max as usize {
             return Err(PutError::Size { bytes: data.len(), max });
         }

@@ -17,10 +17,15 @@ mod totals;
 pub use open::{Directories, Opener};
 
 use crate::{
-    ChunkId, DiskStore, Freed, Health, ReadError, disk::Links, extent::ExtentNumbers, pace::Class, payload::Blocks,
+    ChunkId, DiskStore, Freed, Health, ReadError,
+    disk::Links,
+    extent::ExtentNumbers,
+    format::{PAGE_BYTES, footer_bytes, record_bytes},
+    pace::Class,
+    payload::Blocks,
 };
 use arc_swap::ArcSwap;
-use bulkhead_cell_limits::DISK_RESERVE_BYTES;
+use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DISK_RESERVE_BYTES};
 use bulkhead_model::NodeId;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
@@ -40,11 +45,18 @@ pub struct LocalConfig {
     pub node: NodeId,
     /// Size of one extent file, bytes.
     pub extent_bytes: u64,
-    /// The largest chunk, bytes.
+    /// The size of the chunks that this cell cuts, bytes.
     pub chunk_bytes: u32,
 }
 
 impl LocalConfig {
+    /// The largest chunk that the store accepts. Chunks from other cells keep their size, because they are encrypted.
+    pub fn chunk_bytes_max(&self) -> u32 {
+        let overhead = PAGE_BYTES + record_bytes(CHUNK_BYTES_MAX) - u64::from(CHUNK_BYTES_MAX) + footer_bytes(1);
+        let room = (self.extent_bytes / PAGE_BYTES * PAGE_BYTES).saturating_sub(overhead);
+        u32::try_from(room).unwrap_or(u32::MAX).min(CHUNK_BYTES_MAX).max(self.chunk_bytes)
+    }
+
     /// Free space that ordinary writes must leave: for Raft and the index, and one extent for compaction.
     pub fn reserve_bytes(&self) -> u64 {
         DISK_RESERVE_BYTES.saturating_add(self.extent_bytes)
@@ -201,7 +213,12 @@ impl LocalStore {
         self.set.config.extent_bytes
     }
 
-    /// The largest chunk, bytes.
+    /// See [`LocalConfig::chunk_bytes_max`].
+    pub fn chunk_bytes_max(&self) -> u32 {
+        self.set.config.chunk_bytes_max()
+    }
+
+    /// See [`LocalConfig::chunk_bytes`].
     pub fn chunk_bytes(&self) -> u32 {
         self.set.config.chunk_bytes
     }

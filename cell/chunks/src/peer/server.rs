@@ -88,7 +88,7 @@ async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Resu
         .ok_or_else(|| malformed("content-length"))?;
     let class = peer.classify(&head.headers);
     let bodies = if class == Class::Foreground { &peer.bodies } else { &peer.repair_bodies };
-    let max = peer.store.local().chunk_bytes();
+    let max = peer.store.local().chunk_bytes_max();
     let permits =
         u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes: len, max })?;
     let stored = async {

@@ -101,8 +101,11 @@ async fn a_repeated_put_is_harmless_and_other_bytes_are_a_conflict() {
 #[tokio::test]
 async fn sizes_out_of_bounds_are_refused() {
     let store = open(&disk(0)).await;
-    for len in [0, CHUNK_BYTES + 1] {
+    let max = store.chunk_bytes_max();
+    assert!(max > 4 * CHUNK_BYTES, "other cells may cut larger chunks");
+    store.put(chunk(2, max), deadline()).await.expect("it fits into an extent");
+    for len in [0, max + 1] {
         let refused = store.put(chunk(1, len), deadline()).await;
-        assert_eq!(refused, Err(NodeError::Size { bytes: len as usize, max: CHUNK_BYTES }));
+        assert_eq!(refused, Err(NodeError::Size { bytes: len as usize, max }));
     }
 }

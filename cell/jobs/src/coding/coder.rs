@@ -191,7 +191,8 @@ impl Coder {
             own.rotate_left(self.failures.get(segment.blob).map_or(0, |failure| failure.chunk as usize));
             chunks.append(&mut own);
         }
-        let fit_in_memory = MEMORY_BYTES / (3 * self.cx.chunks.local().chunk_bytes() as usize);
+        let largest = blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local().chunk_bytes(), u32::max);
+        let fit_in_memory = MEMORY_BYTES / (3 * largest as usize);
         let concurrency = (writable_disks(&self.cx.chunks) + 1).min(fit_in_memory).max(1);
         let stopped = Mutex::new(BTreeMap::new());
         let attempt = |chunk: ChunkId| {

@@ -83,7 +83,8 @@ impl<'a> Round<'a> {
         // The surplus is at the front, so it gets an attempt first: a failed disk may still be readable.
         let surplus: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
         let factor = if tasks.iter().any(Task::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
-        let fit_in_memory = REPAIR_BYTES_MAX / factor / self.chunks.local().chunk_bytes() as usize;
+        let largest = tasks.iter().map(|task| task.wanted.len).fold(self.chunks.local().chunk_bytes(), u32::max);
+        let fit_in_memory = REPAIR_BYTES_MAX / factor / largest as usize;
         let concurrency = (REPAIRS_PER_DISK * writable_disks(self.chunks)).min(fit_in_memory);
         let until = self.clock.now() + REPAIR_ROUND;
         futures::stream::iter(tasks)
