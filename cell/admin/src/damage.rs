@@ -11,7 +11,7 @@ use super::{
 };
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_index::view::IndexView;
+use bulkhead_cell_index::{keys, view::IndexView};
 use bulkhead_cell_limits::moves::LOST_CHUNKS_LISTED;
 use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_moves::damage::LostChunk;
@@ -32,31 +32,38 @@ pub(super) async fn list_unavailable(State(admin): State<Admin>) -> Result<Json<
 
 async fn with_objects(
     admin: &Admin,
-    mut lost: Vec<(ChunkId, bool)>,
+    lost: Vec<(ChunkId, bool)>,
     search: Arc<Search>,
 ) -> Result<Json<Vec<LostChunk>>, AdminError> {
     if lost.is_empty() {
         return Ok(Json(Vec::new()));
     }
-    // Chunks that have not been searched for come first, so that each gets its turn.
-    lost.sort_by_key(|(_, is_unrecoverable)| *is_unrecoverable);
     let cell = admin.identity.cell.clone();
     let describe = move |view: &IndexView| {
-        let mut owned = Vec::new();
+        let mut sorted = Vec::new();
         for (chunk, is_unrecoverable) in lost {
-            owned.extend(names::of(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, owner)));
+            let shares = keys::undo::shares(chunk.blob.into()).get(view.reader())?;
+            sorted.push((is_unrecoverable, shares.is_some_and(|shares| shares.rows == 0), chunk));
+        }
+        // Chunks that have not been searched for come first, so that each gets its turn. Deleted objects come last.
+        sorted.sort_unstable();
+
+        let mut owned = Vec::new();
+        for (is_unrecoverable, is_deleted, chunk) in sorted {
+            owned.extend(names::of(view.reader(), chunk)?.map(|owner| (chunk, is_unrecoverable, is_deleted, owner)));
             if owned.len() == LOST_CHUNKS_LISTED {
                 break;
             }
         }
         let mut holders = search.advance(view.reader(), &owned.iter().map(|(chunk, ..)| *chunk).collect())?;
         let mut listed = Vec::new();
-        for (chunk, is_unrecoverable, Owner { account, bucket, key, version_id, name }) in owned {
+        for (chunk, is_unrecoverable, is_deleted, Owner { account, bucket, key, version_id, name }) in owned {
             let place = |Holder { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
             let places = holders.remove(&chunk).map(|holders| holders.into_iter().map(place).collect());
             for (bucket, key, version_id) in places.unwrap_or_else(|| vec![(bucket, key, version_id)]) {
                 let cell = cell.clone();
-                let object = DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable };
+                let object =
+                    DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable, is_deleted };
                 listed.push(LostChunk { id: (chunk.blob, chunk.index), object, name: name.clone() });
             }
         }

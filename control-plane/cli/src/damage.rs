@@ -13,7 +13,7 @@ pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliE
     Ok(Output::new(text, &all))
 }
 
-/// The damaged objects that `is_wanted` selects.
+/// The damaged objects that `is_wanted` selects, except deleted ones.
 pub async fn objects(
     api: &Connection,
     is_wanted: impl Fn(&DamagedObject) -> bool,
@@ -21,7 +21,7 @@ pub async fn objects(
     match api.call(backups::DAMAGED_OBJECTS).await {
         // A control plane without the route skips no objects.
         Err(CliError::Refused(why)) if why.starts_with("there is no such resource") => Ok(Vec::new()),
-        all => Ok(all?.into_iter().filter(is_wanted).collect()),
+        all => Ok(all?.into_iter().filter(|object| !object.is_deleted && is_wanted(object)).collect()),
     }
 }
 

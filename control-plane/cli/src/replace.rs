@@ -120,10 +120,9 @@ pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: 
             return Err(CliError::Refused(format!("the replacement is not complete after {waited}. {state}{hint}")));
         }
     };
-    // The new node has every chunk that exists, so damaged objects do not fail the replacement.
     let damaged = damage::objects(api, |object| object.cell == *id).await?;
     let damaged = api.with_names(&damage::text(&damaged)).await;
-    Ok(Output::new(text + &damaged, &cell))
+    Ok(Output::new(text + &damaged, &cell).ending_with(u8::from(!damaged.is_empty())))
 }
 
 /// The progress of a replacement, in a sentence.

@@ -25,7 +25,18 @@ impl Cells {
         Ok(all.into_values().collect())
     }
 
-    /// The same for all cells.
+    /// Whether all of these nodes confirm that only deleted objects need the chunks for which they have no source.
+    pub async fn has_lost_only_deleted(&self, id: &CellId, nodes: &[CellNode]) -> Result<bool, CellError> {
+        let lost = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, LOST_CHUNKS_PATH).await?;
+        let unavailable = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
+        // Such chunks are listed last, so a shortened list hides no others behind them.
+        let is_given_up = |chunk: &LostChunk| chunk.object.is_deleted && chunk.object.is_unrecoverable;
+        let is_harmless = |chunks: Vec<LostChunk>| !chunks.is_empty() && chunks.iter().all(is_given_up);
+        Ok(lost.into_iter().all(|(_, chunks)| chunks.is_ok_and(is_harmless))
+            && unavailable.into_iter().all(|(_, chunks)| chunks.is_ok_and(|chunks| chunks.is_empty())))
+    }
+
+    /// The lost chunks of all cells.
     pub async fn all_lost_chunks(&self) -> Result<Vec<LostChunk>, CellError> {
         let mut cells = read::cells(&self.directory.local_view()).map_err(DirectoryError::from)?;
         cells.retain(|(_, record)| cell::runs(&record.state) && !cell::is_being_stamped(&record.state));

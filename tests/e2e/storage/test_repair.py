@@ -28,9 +28,8 @@ def test_a_damaged_object_is_reported_and_blocks_nothing(fleet):
     assert fleet.json("backup", "list")["accounts"][0]["last"]["objects"] == 5
 
     fleet.run("node", "kill", f"{home}-1")
-    assert (
-        name in fleet.run("node", "replace", "--cell", home, "--node", 1, "--lost", "--wait", DEADLINE_SECONDS).output
-    )
+    output = fleet.fails("node", "replace", "--cell", home, "--node", 1, "--lost", "--wait", DEADLINE_SECONDS)
+    assert "Replaced node" in output and name in output
 
     assert name in fleet.fails("cell", "drain", home, "--wait", DEADLINE_SECONDS)
     assert (account.cell(), fleet.json("cell", "show", home)["accounts"]) == (other, 0)

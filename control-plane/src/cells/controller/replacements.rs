@@ -84,7 +84,8 @@ impl CellKeeper {
         verified
     }
 
-    /// Whether a node that is up has found no source for a chunk. `None` during repair, or if one does not answer.
+    /// Whether a node that is up has found no source for a chunk of a live object.
+    /// `None` during repair, or if one does not answer.
     async fn has_lost_chunks(
         &self,
         id: &CellId,
@@ -98,8 +99,11 @@ impl CellKeeper {
             }
             up.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
         }
-        let answers = self.cells.storage(id, &up).await?;
-        Ok(answers.into_iter().try_fold(false, |found, answer| Some(found || answer.storage.ok()?.without_source > 0)))
+        for answer in self.cells.storage(id, &up).await? {
+            let Ok(storage) = answer.storage else { return Ok(None) };
+            up.retain(|node| node.node != answer.node || storage.without_source > 0);
+        }
+        Ok(Some(!up.is_empty() && !self.cells.has_lost_only_deleted(id, &up).await?))
     }
 
     async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {

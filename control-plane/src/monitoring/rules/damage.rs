@@ -1,6 +1,6 @@
 //! Objects that are damaged on all nodes of a cell, or that need a disk or node that is out of service.
 
-use super::{Found, outage};
+use super::{Found, outage, warning};
 use crate::limits::damage::DAMAGED_OBJECTS_SHOWN;
 use bulkhead_api::health::Kind;
 use bulkhead_model::{CellId, api::control_plane::DamagedObject, text};
@@ -12,6 +12,14 @@ pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], unavailable: &[Dam
     }
     found.retain(|one| one.kind != Kind::DataUnreadable);
     found.extend(of_unavailable(cell, unavailable));
+
+    let (deleted, objects): (Vec<_>, Vec<_>) = objects.iter().partition(|object| object.is_deleted);
+    if !deleted.is_empty() {
+        let what = format!("undo logs have {} with damaged data", text::count(deleted.len(), "deleted object"));
+        let tenants = "a rewind would bring them back unreadable";
+        let help = "wait until they expire from the undo logs; to list them, run bulkhead cell damaged";
+        found.push(warning(Kind::DataUnreadable, &format!("undo logs of cell {cell}"), what, tenants, help));
+    }
     found.extend(objects.iter().take(DAMAGED_OBJECTS_SHOWN).map(|object| {
         let (what, help) = match object.is_unrecoverable {
             true => {

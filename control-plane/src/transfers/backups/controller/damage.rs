@@ -230,6 +230,7 @@ mod tests {
             version_id: None,
             cell,
             is_unrecoverable: false,
+            is_deleted: false,
         };
         let lost = vec![LostChunk { id: (1, 0), object, name: Some(name) }];
         let mut repair = Repair { cx: &world.cx, link, lost, repaired: Vec::new() };

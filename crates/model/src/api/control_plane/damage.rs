@@ -18,6 +18,9 @@ pub struct DamagedObject {
     pub cell: CellId,
     /// No other cell and no backup has the chunk either. `false` while the control plane is searching them.
     pub is_unrecoverable: bool,
+    /// Only the undo log still references the damaged data.
+    #[serde(default)]
+    pub is_deleted: bool,
 }
 
 impl fmt::Display for DamagedObject {
@@ -26,6 +29,7 @@ impl fmt::Display for DamagedObject {
         write!(f, "{}/{}", self.bucket.as_deref().unwrap_or("(deleted bucket)"), self.key.escape_debug())?;
         match &self.version_id {
             Some(version) => write!(f, ", version {version}")?,
+            None if self.is_deleted => f.write_str(", a deleted object in the undo log")?,
             None => f.write_str(", an unfinished upload or an object in the undo log")?,
         }
         write!(f, ", of account {}", self.account_id)

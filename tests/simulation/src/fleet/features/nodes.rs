@@ -3,7 +3,7 @@
 use super::{Feature, Rule, cells};
 use crate::fleet::{
     audit,
-    operator::WAIT,
+    operator::{Told, WAIT},
     scenario::Fleet,
     shape::{self, LARGE_CELL_NODES},
 };
@@ -29,16 +29,18 @@ impl Feature for Nodes {
             let advice = format!("node replace c{cell}-{node} --lost");
             has_damage && fleet.read::<Value>("operation list").await.to_string().contains(&advice)
         };
+        // A finished replacement exits with 1 if it lists damaged objects.
+        let is_replaced = |told: &Told| told.is_done() || has_damage && told.text.starts_with("Replaced node");
         for node in lost.into_iter().filter(|_| !fleet.is_broken.get()) {
             let line = format!("node replace c{cell}-{node} --wait 90");
             let mut told = fleet.command("replace", None, line.clone()).await;
-            if !told.is_done() && is_awaited(node).await {
+            if !is_replaced(&told) && is_awaited(node).await {
                 told = fleet.command("replace", None, format!("{line} --lost")).await;
             }
-            if !told.is_done() && is_awaited(node + 3).await {
+            if !is_replaced(&told) && is_awaited(node + 3).await {
                 continue;
             }
-            fleet.require(told.is_done(), Rule::Settles, || format!("node {node} is not replaced: {}", told.text));
+            fleet.require(is_replaced(&told), Rule::Settles, || format!("node {node} is not replaced: {}", told.text));
         }
         audit::run(fleet).await;
     }

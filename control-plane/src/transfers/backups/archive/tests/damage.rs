@@ -8,8 +8,15 @@ use bulkhead_moves::damage::{ChunkName, LostChunk};
 fn lost(blob: u128) -> LostChunk {
     let (key, cell) = (blob.to_string(), "c1".parse().expect("a label"));
     let name = ChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
-    let object =
-        DamagedObject { account_id: account(), bucket: None, key, version_id: None, cell, is_unrecoverable: false };
+    let object = DamagedObject {
+        account_id: account(),
+        bucket: None,
+        key,
+        version_id: None,
+        cell,
+        is_unrecoverable: false,
+        is_deleted: false,
+    };
     LostChunk { id: (blob, 0), object, name: Some(name) }
 }
 
