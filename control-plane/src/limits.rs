@@ -342,6 +342,12 @@ pub const PROBES_NOTED_EVERY: Duration = Duration::from_secs(60);
 pub const PROBES_FRESH: Duration = Duration::from_secs(3 * PROBE_SECONDS_MAX);
 /// Probes that have failed for so long are a problem.
 pub const PROBES_FAIL_AFTER: Duration = Duration::from_secs(10);
+/// Failed tenant requests are an outage if they reach this share in each of the last intervals that had any requests.
+pub const REQUESTS_FAIL_PERCENT: u64 = 5;
+/// The number of those intervals. An election or a restart touches at most two.
+pub const REQUESTS_FAIL_INTERVALS: usize = 3;
+/// Fewer failed requests than this are never an outage.
+pub const REQUESTS_FAIL_MIN: u64 = 3;
 /// Days over which error budgets are counted, today included.
 pub const SLO_DAYS: u64 = 28;
 /// Breaches that are kept of a cell.

@@ -124,7 +124,16 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             relay_problem: None,
         };
         let jobs = NodeJobs { node, now: Timestamp(0), jobs: Vec::new(), queues: None };
-        NodeSummary { status, load, storage: storage(member), jobs, endpoint, replication_revision }
+        NodeSummary {
+            status,
+            load,
+            storage: storage(member),
+            jobs,
+            endpoint,
+            replication_revision,
+            index_damage: None,
+            requests: Vec::new(),
+        }
     };
     members.iter().map(summary).collect()
 }

@@ -70,5 +70,7 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
     let revision = admin.calls.env.tasks.blocking(move || crate::moves::sources::revision(&view)).await;
     // Without a revision, the control plane asks for the list and gets the error there.
     let replication_revision = revision.ok().and_then(Result::ok);
-    Ok(Json(NodeSummary { status, load, storage, jobs, endpoint, replication_revision }))
+    let index_damage = admin.index.replica().damage();
+    let requests = admin.calls.outcomes.recent(admin.env.clock.wall());
+    Ok(Json(NodeSummary { status, load, storage, jobs, endpoint, replication_revision, index_damage, requests }))
 }

@@ -146,3 +146,6 @@ pub const REPORT_BYTES_MAX: usize = 32 << 10;
 pub const DEMAND_BYTES: u64 = 1 << 10;
 /// The longest `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// A node reports the outcomes of requests for this many intervals of this length.
+pub const OUTCOME_INTERVALS: u64 = 6;
+pub const OUTCOME_INTERVAL_MS: u64 = 5_000;

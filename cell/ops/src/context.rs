@@ -2,8 +2,8 @@
 
 use super::{
     Caller, OpError, bucket::AGAIN, budget::Budgets, encryption::Keyring, faults::FaultInjector,
-    grantees::CanonicalIds, initiator::Initiators, journal::Journals, md5_pool::Md5Pool, names::Names, queues::Waiters,
-    streamed::StreamedUploads, upload_body::ChunkingPolicy,
+    grantees::CanonicalIds, initiator::Initiators, journal::Journals, md5_pool::Md5Pool, names::Names,
+    outcomes::RequestOutcomes, queues::Waiters, streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
@@ -59,6 +59,7 @@ pub struct NodeContext {
     pub key_uses: KeyUses,
     /// Which requests were served.
     pub traffic: TrafficNotes,
+    pub outcomes: RequestOutcomes,
     /// `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
     pub cell_key: CellKey,
@@ -99,6 +100,7 @@ impl NodeContext {
             settings: Live::default(),
             key_uses: KeyUses::default(),
             traffic: TrafficNotes::default(),
+            outcomes: RequestOutcomes::default(),
             journals: None,
             cell_key: CellKey::new([0; 32]),
             initiators: Initiators::default(),

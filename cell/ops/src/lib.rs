@@ -56,6 +56,7 @@ pub mod logging;
 pub mod md5_pool;
 pub mod names;
 pub mod notifications;
+pub mod outcomes;
 pub mod owner;
 pub mod policies;
 pub mod principals;

@@ -23,12 +23,12 @@ use bulkhead_cell_ops::{
     caller::OwnPolicies,
     identities::{attributes::SessionTags, sessions::Session},
 };
-use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, headers, refusal::Reason};
+use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, api::cell::RequestGroup, headers, refusal::Reason};
 use bulkhead_policy::WebIdentity;
 use bulkhead_s3::Call;
 use bulkhead_service::telemetry::trace_context;
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode, request::Parts};
+use http::{HeaderMap, Method, StatusCode, request::Parts};
 use std::{
     str::FromStr,
     sync::{Arc, OnceLock},
@@ -302,6 +302,30 @@ impl Context {
         self.called.map_or("unknown", |(call, _)| call.name())
     }
 
+    /// Counts a request for `bulkhead health`, unless its outcome says nothing about the service that tenants get.
+    fn count_outcome(&self) {
+        let Answered { status, code, reason, end, .. } = self.answered;
+        let is_expected = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
+            || matches!(status.as_u16(), NO_ANSWER | 501);
+        if is_expected || self.account.is_none_or(|account| account == AccountId::PROBE) {
+            return;
+        }
+
+        let cell = self.cell();
+        let has_failed = status.is_server_error() || reason.is_some() || end == End::Failed;
+        // Certification overloads and fills the cell on purpose.
+        if has_failed && cell.injector.as_ref().is_some_and(|injector| injector.is_certifying()) {
+            return;
+        }
+        let error = reason.map(Reason::name).or(code.map(Code::name)).unwrap_or("an incomplete response");
+        let group = match self.head.method {
+            Method::GET | Method::HEAD => RequestGroup::Reads,
+            Method::PUT => RequestGroup::Uploads,
+            _ => RequestGroup::Others,
+        };
+        cell.outcomes.record(cell.env.clock.wall(), group, has_failed.then_some(error));
+    }
+
     fn record(&mut self) {
         let _entered = self.span.enter();
         let Answered { status, code, reason, at, sent, end, .. } = self.answered;
@@ -373,6 +397,7 @@ impl Context {
 impl Drop for Context {
     fn drop(&mut self) {
         self.record();
+        self.count_outcome();
         if let Some(journals) = &self.cell().journals {
             changes::record(self, &journals.changes);
             if let Err(error) = access_log::record(self, &journals.access) {

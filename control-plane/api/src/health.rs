@@ -84,6 +84,7 @@ pub enum Kind {
     HealthUnknown,
     HostDown,
     HostWaits,
+    IndexDamaged,
     JobFails,
     MessagesLost,
     NodeDown,
@@ -92,6 +93,7 @@ pub enum Kind {
     OperationStuck,
     ProbesFail,
     QueuesFull,
+    RequestsFail,
     RootKeyUnusable,
     RouterDown,
     StandbyBehind,
@@ -99,7 +101,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 34] = [
+    pub const ALL: [(Self, &'static str); 36] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::BackupOld, "backup-old"),
@@ -122,6 +124,7 @@ impl Kind {
         (Self::HealthUnknown, "health-unknown"),
         (Self::HostDown, "host-down"),
         (Self::HostWaits, "host-waits"),
+        (Self::IndexDamaged, "index-damaged"),
         (Self::JobFails, "job-fails"),
         (Self::MessagesLost, "messages-lost"),
         (Self::NodeDown, "node-down"),
@@ -130,6 +133,7 @@ impl Kind {
         (Self::OperationStuck, "operation-stuck"),
         (Self::ProbesFail, "probes-fail"),
         (Self::QueuesFull, "queues-full"),
+        (Self::RequestsFail, "requests-fail"),
         (Self::RootKeyUnusable, "root-key-unusable"),
         (Self::RouterDown, "router-down"),
         (Self::StandbyBehind, "standby-behind"),

@@ -8,7 +8,7 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
-        cell::{CellSummary, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, SUMMARY_PATH},
+        cell::{CellSummary, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, RequestCounts, SUMMARY_PATH},
         control_plane::DamagedObject,
         endpoint::EndpointStatus,
     },
@@ -43,6 +43,8 @@ pub struct NodeAnswer {
     pub jobs: Option<NodeJobs>,
     pub endpoint: Result<Option<EndpointStatus>, CellError>,
     pub replication_revision: Option<u64>,
+    pub index_damage: Option<String>,
+    pub requests: Vec<RequestCounts>,
 }
 
 impl CellReport {
@@ -64,9 +66,21 @@ impl CellReport {
 }
 
 impl From<NodeSummary> for NodeAnswer {
-    fn from(NodeSummary { status, load, storage, jobs, endpoint, replication_revision }: NodeSummary) -> Self {
+    fn from(summary: NodeSummary) -> Self {
+        let NodeSummary { status, load, storage, jobs, endpoint, replication_revision, index_damage, requests } =
+            summary;
         let (load, storage, jobs, endpoint) = (Some(load), Some(storage), Some(jobs), Ok(Some(endpoint)));
-        Self { node: status.node, status: Ok(status), load, storage, jobs, endpoint, replication_revision }
+        Self {
+            node: status.node,
+            status: Ok(status),
+            load,
+            storage,
+            jobs,
+            endpoint,
+            replication_revision,
+            index_damage,
+            requests,
+        }
     }
 }
 
@@ -125,6 +139,8 @@ impl Cells {
                     jobs: None,
                     endpoint,
                     replication_revision: None,
+                    index_damage: None,
+                    requests: Vec::new(),
                 };
             }
             permit = Some(self.direct.acquire().await.expect("the semaphore is never closed"));
@@ -140,6 +156,16 @@ impl Cells {
         drop(permit);
         let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
         let (load, jobs) = (load.ok(), jobs.ok());
-        NodeAnswer { node: node.node, status, load, storage, jobs, endpoint, replication_revision: None }
+        NodeAnswer {
+            node: node.node,
+            status,
+            load,
+            storage,
+            jobs,
+            endpoint,
+            replication_revision: None,
+            index_damage: None,
+            requests: Vec::new(),
+        }
     }
 }

@@ -48,6 +48,8 @@ fn summary(node: u64) -> NodeSummary {
         jobs: NodeJobs { node: NodeId(node), now: Timestamp(0), jobs: Vec::new(), queues: None },
         endpoint: parse(r#"{"cell": "c1", "node": 1, "ready": true}"#),
         replication_revision: None,
+        index_damage: None,
+        requests: Vec::new(),
     }
 }
 

@@ -80,7 +80,11 @@ pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> V
             Ok(_) | Err(_) => {}
         }
         found.extend(problems);
+        found.extend(one.index_damage.as_deref().map(|damage| rules::of_index(id, one.node, damage)));
     }
+    // Routers retry the requests that a node refuses because it is not ready.
+    let ready = report.nodes.iter().filter(|one| one.status.as_ref().is_ok_and(|status| status.ready));
+    found.extend(rules::of_requests(id, &Vec::from_iter(ready.flat_map(|one| &one.requests))));
     rules::mark_voters(id, &cx.watch.roles(id), &mut found);
     rules::list_damaged(id, &report.damaged, &report.unavailable, &mut found);
     found

@@ -48,6 +48,12 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         | CellState::Retired
         | CellState::Lost => {}
     }
+    // Until its first census, a new node does not know which chunks it lacks.
+    if let Some(replacement) = &cell.replacement {
+        let what = format!("node {id}-{} is being replaced", replacement.old);
+        let help = format!("wait; `bulkhead cell show {id}` shows the progress");
+        found.push(warning(Kind::CopiesMissing, &subject, what, "none while the other nodes are running", help));
+    }
     if let Some(builds) = builds {
         let help = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
         found.push(warning(
@@ -77,8 +83,11 @@ pub fn mark_voters(cell: &CellId, roles: &[MemberRole], found: &mut [Found]) {
 /// A cell whose probes fail, unless one of the problems in `found` says why.
 pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp) -> Option<Found> {
     let subject = format!("cell {cell}");
-    let explains =
-        |one: &Found| one.severity == Severity::Outage && (one.subject == subject || one.kind == Kind::RouterDown);
+    let explains = |one: &Found| {
+        one.severity == Severity::Outage
+            && one.kind != Kind::RequestsFail
+            && (one.subject == subject || one.kind == Kind::RouterDown)
+    };
     let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
     let (what, help) =
         (format!("probes are failing: {}", breach.symptom), "check `bulkhead slo` and the log of that router or node");

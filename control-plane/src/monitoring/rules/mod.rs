@@ -12,6 +12,7 @@ mod operations;
 mod processes;
 pub mod protection;
 mod queues;
+mod requests;
 pub mod slo;
 mod workers;
 
@@ -19,10 +20,11 @@ pub use cell_endpoints::of_endpoint;
 pub use cells::{mark_voters, of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;
 pub use failover::{Spare, down_cell, suggest_failover};
-pub use nodes::{NodeAnswers, of_node};
+pub use nodes::{NodeAnswers, of_index, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
 pub use queues::of_queues;
+pub use requests::of_requests;
 pub use workers::{of_replication, of_worker};
 
 use bulkhead_api::health::{Kind, Severity};

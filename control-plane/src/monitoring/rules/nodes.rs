@@ -83,6 +83,13 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
     found
 }
 
+/// A node that has found `damage` in its copy of the index.
+pub fn of_index(cell: &CellId, node: NodeId, damage: &str) -> Found {
+    let help = format!("wait for the node to rebuild it, and start any node of cell {cell} that is down");
+    let what = format!("its index is damaged: {damage}");
+    warning(Kind::IndexDamaged, &format!("node {cell}-{node}"), what, "some requests to this node fail", help)
+}
+
 fn of_job(cell: &CellId, subject: &str, job: &JobStatus) -> Option<Found> {
     // A job that has panicked fails only once.
     let has_panicked = job.state == JobState::Ended && job.failures > 0;

@@ -81,7 +81,7 @@ pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
     RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
 };
-pub use summary::{CellSummary, NodeSummary, SUMMARY_PATH};
+pub use summary::{CellSummary, NodeSummary, RequestCounts, RequestGroup, SUMMARY_PATH};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
 
 use super::control_plane::{Figures, Quota};

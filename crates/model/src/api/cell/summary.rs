@@ -25,4 +25,31 @@ pub struct NodeSummary {
     pub endpoint: EndpointStatus,
     /// Changes whenever the cell's bucket replication rules change.
     pub replication_revision: Option<u64>,
+    /// The damage that the node has found in its copy of the index.
+    #[serde(default)]
+    pub index_damage: Option<String>,
+    #[serde(default)]
+    pub requests: Vec<RequestCounts>,
+}
+
+/// Kinds of requests that often fail independently of each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RequestGroup {
+    Reads,
+    Uploads,
+    Others,
+}
+
+/// The tenant requests of one group that ended in a recent interval, without those above their account's limits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestCounts {
+    pub group: RequestGroup,
+    /// The number of the interval, which is the same on all nodes.
+    pub interval: u64,
+    pub total: u64,
+    /// The requests that the cell refused or failed.
+    pub failed: u64,
+    /// The refusal reason or error code of the first of them.
+    pub error: Option<String>,
 }

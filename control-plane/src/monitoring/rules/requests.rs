@@ -1,0 +1,69 @@
+//! Detects an outage from the outcomes of tenants' requests, whatever its cause.
+
+use super::{Found, outage};
+use crate::limits::{REQUESTS_FAIL_INTERVALS, REQUESTS_FAIL_MIN, REQUESTS_FAIL_PERCENT};
+use bulkhead_api::health::Kind;
+use bulkhead_model::{
+    CellId,
+    api::cell::{RequestCounts, RequestGroup},
+};
+use std::collections::BTreeMap;
+
+const GROUPS: [(RequestGroup, &str); 3] =
+    [(RequestGroup::Reads, "reads"), (RequestGroup::Uploads, "uploads"), (RequestGroup::Others, "other requests")];
+
+/// `counts` come from all nodes of the cell that are ready.
+pub fn of_requests(cell: &CellId, counts: &[&RequestCounts]) -> Option<Found> {
+    let failures: Vec<_> = GROUPS.into_iter().filter_map(|(group, name)| describe(group, name, counts)).collect();
+    if failures.is_empty() {
+        return None;
+    }
+    let tenants = "requests within the accounts' limits fail";
+    let help = format!("check the other problems, `bulkhead fleet` and `bulkhead cell load {cell}`");
+    Some(outage(Kind::RequestsFail, &format!("cell {cell}"), failures.join("; "), tenants, help))
+}
+
+fn describe(group: RequestGroup, name: &str, counts: &[&RequestCounts]) -> Option<String> {
+    let mut intervals = BTreeMap::<u64, Vec<&RequestCounts>>::new();
+    for of_node in counts.iter().filter(|counts| counts.group == group) {
+        intervals.entry(of_node.interval).or_default().push(of_node);
+    }
+    let latest: Vec<_> = intervals.into_values().rev().take(REQUESTS_FAIL_INTERVALS).collect();
+    let failed = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.failed).sum::<u64>();
+    let total = |counts: &[&RequestCounts]| counts.iter().map(|counts| counts.total).sum::<u64>();
+    if latest.iter().any(|interval| failed(interval) * 100 < total(interval) * REQUESTS_FAIL_PERCENT) {
+        return None;
+    }
+
+    let all = latest.concat();
+    let error = all.iter().find_map(|counts| counts.error.as_ref()).filter(|_| failed(&all) >= REQUESTS_FAIL_MIN)?;
+    Some(format!("{} of the last {} {name} failed ({error})", failed(&all), total(&all)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failures_that_persist_are_an_outage() {
+        let cell = "c1".parse().expect("a label");
+        let reads = RequestCounts { group: RequestGroup::Reads, interval: 3, total: 9_000, failed: 0, error: None };
+        for (case, uploads, expected) in [
+            ("no uploads", &[][..], false),
+            ("one failure", &[(1, 1, 1)], false),
+            ("the only uploads fail", &[(1, 3, 3)], true),
+            ("an election", &[(1, 0, 100), (2, 30, 100), (3, 30, 100)], false),
+            ("a lasting fault", &[(0, 0, 100), (1, 5, 100), (2, 30, 100), (3, 30, 100)], true),
+            ("a recovery", &[(1, 100, 100), (2, 100, 100), (3, 0, 1)], false),
+            ("the other nodes serve nearly everything", &[(1, 3, 3), (1, 0, 100)], false),
+        ] {
+            let upload_counts = |&(interval, failed, total)| {
+                let error = Some("InsufficientStorage".into());
+                RequestCounts { group: RequestGroup::Uploads, interval, total, failed, error }
+            };
+            let uploads: Vec<_> = uploads.iter().map(upload_counts).collect();
+            let counts: Vec<_> = uploads.iter().chain([&reads]).collect();
+            assert_eq!(of_requests(&cell, &counts).is_some(), expected, "{case}");
+        }
+    }
+}
