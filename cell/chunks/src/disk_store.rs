@@ -307,6 +307,11 @@ impl DiskStore {
         self.takes_writes
     }
 
+    /// A read-only disk counts as failed, so its chunks are rebuilt elsewhere and read only as a last resort.
+    pub fn is_read_only(&self) -> bool {
+        self.parts.disk.is_read_only()
+    }
+
     /// Why the disk is out of service, if it is.
     pub fn outage(&self) -> Option<Outage> {
         self.parts.health.outage()

@@ -143,8 +143,14 @@ impl Admin {
             return Err(error.into());
         }
         tracing::info!(?old, ?new, "the node's disks were changed");
-        let disk = self.find_disk(&new).filter(|disk| disk.is_in_service()).ok_or(AdminError::Unconfirmed)?;
-        Ok(self.describe(&disk))
+        let disk = self.find_disk(&new).ok_or(AdminError::Unconfirmed)?;
+        if disk.is_read_only() {
+            let path = new.display();
+            return Err(AdminError::Disk(format!(
+                "{path} is read-only; the node reads its chunks, but cannot write to it"
+            )));
+        }
+        disk.is_in_service().then(|| self.describe(&disk)).ok_or(AdminError::Unconfirmed)
     }
 
     async fn save_disks(&self, disks: SavedDisks) -> Result<(), AdminError> {

@@ -25,7 +25,7 @@ use std::{
     sync::Arc,
 };
 
-/// A link with this suffix points to the lock file of a disk that was added at run time and may have no extents yet.
+/// A link with this suffix points to the lock file of a disk, which may have no extents yet.
 const MARKER_SUFFIX: &str = ".disk";
 const OWNER_PREFIX: &str = "owner-";
 
@@ -135,6 +135,16 @@ impl LinkedDisk {
         Ok(())
     }
 
+    /// Whether the directory has a lock file or any of the linked files. An empty mount point has neither.
+    fn has_any(&self, names: &Names) -> io::Result<bool> {
+        for file in [LOCK].into_iter().chain(names.values().map(String::as_str)) {
+            if self.dir.join(file).try_exists()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Marks the disk as this node's. Refuses an unmarked disk with extent `files`, unless one of them has a link.
     fn claim(&self, disk: &RealDisk, files: &BTreeSet<String>) -> io::Result<()> {
         let mark = self.dir.join(self.links.owner()?);
@@ -145,8 +155,8 @@ impl LinkedDisk {
             return Err(io::Error::other("it holds the chunks of another node, cell or fleet"));
         }
         match fs::create_dir(mark) {
-            // A full disk must still be readable. It is marked when it is next opened.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            // A full or read-only disk must still be readable. It is marked when it is next opened.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull || disk.is_read_only() => Ok(()),
             created => created.and_then(|()| disk.sync_names()),
         }
     }
@@ -177,9 +187,9 @@ impl LinkedDisk {
 impl Disk for LinkedDisk {
     fn attach(&self, create: bool) -> io::Result<()> {
         let names = self.links.to(&self.dir)?;
-        // A directory created now would be on the file system below the mount point.
-        if !create && !names.is_empty() && !self.dir.try_exists()? {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "its directory is missing"));
+        // Files created now would be on the file system below the mount point.
+        if !create && !names.is_empty() && !self.has_any(&names)? {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted"));
         }
         let disk = RealDisk::open(&self.dir)?;
         let mut files: BTreeSet<_> = disk.list()?.into_iter().collect();
@@ -187,7 +197,7 @@ impl Disk for LinkedDisk {
         disk.check()?;
         self.claim(&disk, &files)?;
         let (markers, names): (Names, Names) = names.into_iter().partition(|(_, file)| file == LOCK);
-        if create && markers.is_empty() {
+        if markers.is_empty() {
             symlink(self.dir.join(LOCK), self.links.dir.join(format!("{:016x}{MARKER_SUFFIX}", self.links.rng.u64())))?;
             self.links.sync()?;
         }
@@ -201,6 +211,10 @@ impl Disk for LinkedDisk {
 
     fn detach(&self) {
         self.disk.store(None);
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.disk.load_full().is_some_and(|disk| disk.is_read_only())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

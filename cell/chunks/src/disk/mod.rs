@@ -52,6 +52,11 @@ pub trait Disk: Send + Sync {
     /// Releases the directory. Afterwards [`Disk::check`] tells whether it can be attached again.
     fn detach(&self) {}
 
+    /// Whether the file system was read-only when the disk was attached. Does not block.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     /// The names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
 

@@ -61,6 +61,10 @@ impl Disk for RealDisk {
         self.check()
     }
 
+    fn is_read_only(&self) -> bool {
+        self.lock.load().is_read_only
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
@@ -99,7 +103,7 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
+        let file = OpenOptions::new().read(true).write(!self.is_read_only()).open(self.dir.join(name))?;
         // At most a footer is still written to it, which needs no direct I/O.
         Ok(Arc::new(RealFile { file, direct: RwLock::default() }))
     }

@@ -48,6 +48,10 @@ impl Disk for SlowDisk {
         self.disk.detach();
     }
 
+    fn is_read_only(&self) -> bool {
+        self.disk.is_read_only()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         self.disk()?.list()
     }

@@ -118,6 +118,10 @@ impl Disk for WatchedDisk {
         self.inner.detach();
     }
 
+    fn is_read_only(&self) -> bool {
+        self.inner.is_read_only()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         self.call(|| self.inner.list())
     }

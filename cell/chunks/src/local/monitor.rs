@@ -77,6 +77,7 @@ async fn open(disk: &DiskStore, create: bool, report: oneshot::Sender<Result<(),
         OpenError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => Outage::Missing(source.to_string()),
         error => Outage::Failed(error.to_string()),
     });
+    let outage = outage.or_else(|| disk.is_read_only().then(|| Outage::Failed("its file system is read-only".into())));
     if let Some(set) = disk.set.upgrade() {
         set.change(disk, |now| now == Some(&Outage::Opening), outage);
     }
@@ -154,7 +155,9 @@ impl DiskSet {
         }
         let inner = Arc::clone(&disk.parts.disk.inner);
         if matches!(disk.tasks.blocking(move || inner.check()).await, Ok(Ok(()))) {
-            match self.enter(disk.path(), disk.takes_writes(), Some(disk)) {
+            // A host configures only the disks that are mounted when the node starts.
+            let is_mounted_late = disk.recovered.get().is_none() && !disk.has_index();
+            match self.enter(disk.path(), disk.takes_writes() || is_mounted_late, Some(disk)) {
                 Ok(successor) => drop(start(&successor, false)),
                 Err(error) => tracing::warn!(%error, "a disk that has returned was not reopened"),
             }

@@ -169,6 +169,7 @@ async fn every_extent_has_its_name_in_the_first_directory() {
 
     let mut linked: Vec<_> = files(&machine.dir("first")).iter().filter_map(|name| fs::read_link(name).ok()).collect();
     let mut stored = ["a", "b", "unlisted"].map(|dir| files(&machine.dir(dir))).concat();
+    linked.retain(|target| !target.ends_with("lock"));
     linked.sort();
     stored.sort();
     assert_eq!(linked, stored);
