@@ -183,6 +183,7 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/holdings/largest", get(fleet::largest))
         .route("/admin/v1/storage", get(storage::show))
         .route("/admin/v1/disks", post(disks::add))
+        .route("/admin/v1/disks/remove", post(disks::remove))
         .route("/admin/v1/disks/replace", post(disks::replace))
         .route(bulkhead_moves::damage::LOST_CHUNKS_PATH, get(damage::list))
         .route(bulkhead_moves::damage::UNAVAILABLE_CHUNKS_PATH, get(damage::list_unavailable))

@@ -1,4 +1,4 @@
-//! `bulkhead disk`: lists, adds and replaces the disks of running nodes.
+//! `bulkhead disk`: lists, adds, replaces and removes the disks of running nodes.
 
 use super::{CliError, Connection, Output, output::table, question::Yes};
 use crate::endpoints::cells;
@@ -6,7 +6,7 @@ use bulkhead_api::CellNodeStorage;
 use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks},
+    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, RemoveDisk, ReplaceDisk, ShardDisks},
     text::bytes,
 };
 use clap::Subcommand;
@@ -61,6 +61,23 @@ pub enum Command {
         #[command(flatten)]
         yes: Yes,
     },
+    /// Remove a disk from a node without replacing it.
+    ///
+    /// The node rebuilds the disk's chunks on its other disks. The command is refused if the disk may hold the last
+    /// copy of a chunk.
+    #[command(after_help = "Example: bulkhead disk remove c1-2 /var/lib/bulkhead/host/disks/3")]
+    Remove {
+        /// Name of the node, such as c1-2.
+        #[arg(value_parser = node)]
+        node: (CellId, NodeId),
+        /// The disk's mount point, or its path in `disk list`.
+        disk: String,
+        /// Remove the disk even if it held the last copy of some objects. Requires an admin token.
+        #[arg(long)]
+        lost: bool,
+        #[command(flatten)]
+        yes: Yes,
+    },
 }
 
 fn node(name: &str) -> Result<(CellId, NodeId), &'static str> {
@@ -90,6 +107,18 @@ impl Command {
                     new.path
                 );
                 Ok(Output::new(text, &new))
+            }
+            Self::Remove { node: (cell, node), disk, lost, yes } => {
+                let loss = if lost { " Data that exists only on this disk will be lost." } else { "" };
+                yes.ask(&format!("This removes disk {disk} from node {cell}-{node}.{loss}"))?;
+                let call = if lost { cells::REMOVE_LOST_DISK } else { cells::REMOVE_DISK };
+                let removed = api.send(call.of(&cell, &node), &RemoveDisk { disk }).await?;
+                let text = format!(
+                    "Removed disk {} from node {cell}-{node}.\n\
+                     Keep the disk until `bulkhead health` reports no missing copies.\n",
+                    removed.path
+                );
+                Ok(Output::new(text, &removed))
             }
         }
     }

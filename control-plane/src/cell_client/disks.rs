@@ -5,7 +5,10 @@ use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAM
 use bulkhead_api::CellNodeStorage;
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk, ScrubProgress, ScrubRequest},
+    api::cell::{
+        AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, RemoveDisk, ReplaceDisk, ScrubProgress,
+        ScrubRequest,
+    },
 };
 use http::Method;
 use std::net::SocketAddr;
@@ -22,6 +25,10 @@ impl Cells {
         body: &ScrubRequest,
     ) -> Result<ScrubProgress, CellError> {
         self.on_node(cell, node, Method::POST, "/admin/v1/scrub", Some(body)).await
+    }
+
+    pub async fn remove_disk(&self, cell: &CellId, node: SocketAddr, body: &RemoveDisk) -> Result<NodeDisk, CellError> {
+        self.on_node(cell, node, Method::POST, "/admin/v1/disks/remove", Some(body)).await
     }
 
     pub async fn replace_disk(

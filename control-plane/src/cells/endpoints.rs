@@ -2,7 +2,7 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell};
-use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, ReplaceDisk};
+use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, RemoveDisk, ReplaceDisk};
 
 pub const STAMP: Endpoint<StampCell, Operation> =
     Endpoint::post("/v1/cells", "Stamp a cell from a blueprint. Safe to retry.").status(202);
@@ -34,6 +34,11 @@ pub const REPLACE_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace", "Replace a disk whose chunks all have other copies.");
 pub const REPLACE_LOST_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace-lost", "Replace a disk even if it held a last copy.")
+        .admin();
+pub const REMOVE_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove", "Remove a disk whose chunks all have other copies.");
+pub const REMOVE_LOST_DISK: Endpoint<RemoveDisk, NodeDisk, 2> =
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/remove-lost", "Remove a disk even if it held a last copy.")
         .admin();
 pub const LOAD: Endpoint<(), CellLoad, 1> = Endpoint::get("/v1/cells/{cell}/load", "Get the load on each node.");
 pub const JOBS: Endpoint<(), Vec<CellNodeJobs>, 1> =

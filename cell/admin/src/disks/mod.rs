@@ -1,4 +1,4 @@
-//! `/admin/v1/disks`: adds and replaces the disks of this node while it runs.
+//! `/admin/v1/disks`: adds, replaces and removes the disks of this node while it runs.
 //!
 //! The caller must make sure that a replaced disk holds no last copy. The files on that disk are never changed.
 
@@ -10,7 +10,7 @@ pub use saved::SavedDisks;
 use super::{Admin, accounts::json, error::AdminError, storage};
 use axum::{Json, extract::State};
 use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage, health::DiskState};
-use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk};
+use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
 use bytes::Bytes;
 use candidate::Candidate;
 use std::{
@@ -43,6 +43,10 @@ pub(super) async fn add(State(admin): State<Admin>, body: Bytes) -> Result<Json<
 
 pub(super) async fn replace(State(admin): State<Admin>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
     admin.change_disks(admin.clone().replace_disk(json(&body)?)).await
+}
+
+pub(super) async fn remove(State(admin): State<Admin>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
+    admin.change_disks(admin.clone().remove_disk(json(&body)?)).await
 }
 
 impl Admin {
@@ -96,13 +100,8 @@ impl Admin {
 
     async fn replace_disk(self, wanted: ReplaceDisk) -> Result<NodeDisk, AdminError> {
         let (ReplaceDisk { disk, with, shared_device }, node) = (wanted, self.node_name());
-        let unknown =
-            || AdminError::Missing(format!("node {node} has no disk {disk}; run `bulkhead disk list {node}`"));
-        let old = self.find_disk(&disk).ok_or_else(unknown)?;
+        let old = self.find_data_disk(&disk)?;
         let refuse = |why| Err(AdminError::Disk(why));
-        if self.has_index(&old) {
-            return refuse(format!("{disk} holds the index; use `bulkhead node replace {node}`"));
-        }
         let with = with.unwrap_or_else(|| disk.clone());
         let new = match self.find_disk(&with) {
             None => self.candidate(with.into(), shared_device),
@@ -126,10 +125,31 @@ impl Admin {
         self.open_disk(Some(old.path().to_owned()), dir).await
     }
 
+    async fn remove_disk(self, RemoveDisk { disk }: RemoveDisk) -> Result<NodeDisk, AdminError> {
+        let old = self.find_data_disk(&disk)?;
+        let local = self.chunks.local();
+        if old.is_in_service() {
+            let needed = self.identity.disks_min.max(1);
+            if old.takes_writes() && local.shard_disks(needed).writable <= needed {
+                let node = self.node_name();
+                return Err(AdminError::Disk(format!(
+                    "node {node} would have too few disks without {disk}; use `bulkhead disk replace` instead"
+                )));
+            }
+            local.take_out(old.path(), OFFLINE)?;
+            return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old) });
+        }
+
+        self.save_disks(self.load_disks().await?.without(old.path().to_owned())).await?;
+        local.remove_disk(old.path()).await?;
+        tracing::info!(disk, "a disk was removed");
+        Ok(NodeDisk { state: NodeDiskState::Missing, why: Some("it was removed".into()), ..self.describe(&old) })
+    }
+
     /// Saves the change first, so that the node never writes to a disk that it would forget in a restart.
     async fn open_disk(&self, old: Option<PathBuf>, new: PathBuf) -> Result<NodeDisk, AdminError> {
-        let (data, local) = (self.disks.data.clone(), self.chunks.local());
-        let before = self.on_files(move || SavedDisks::load(&data)).await.map_err(AdminError::SavedDisks)?;
+        let local = self.chunks.local();
+        let before = self.load_disks().await?;
         self.save_disks(before.clone().with(old.clone(), new.clone())).await?;
         let opened = match &old {
             Some(old) => local.replace_disk(old, &new).await,
@@ -151,6 +171,11 @@ impl Admin {
             )));
         }
         disk.is_in_service().then(|| self.describe(&disk)).ok_or(AdminError::Unconfirmed)
+    }
+
+    async fn load_disks(&self) -> Result<SavedDisks, AdminError> {
+        let data = self.disks.data.clone();
+        self.on_files(move || SavedDisks::load(&data)).await.map_err(AdminError::SavedDisks)
     }
 
     async fn save_disks(&self, disks: SavedDisks) -> Result<(), AdminError> {
@@ -187,6 +212,20 @@ impl Admin {
     fn find_disk(&self, path: &(impl AsRef<Path> + ?Sized)) -> Option<Arc<DiskStore>> {
         let below = path.as_ref().join(self.node_name());
         self.chunks.local().disks().into_iter().find(|disk| [path.as_ref(), below.as_path()].contains(&disk.path()))
+    }
+
+    /// Finds a disk that can be given up without replacing the node.
+    fn find_data_disk(&self, path: &str) -> Result<Arc<DiskStore>, AdminError> {
+        let node = self.node_name();
+        match self.find_disk(path) {
+            None => {
+                Err(AdminError::Missing(format!("node {node} has no disk {path}; run `bulkhead disk list {node}`")))
+            }
+            Some(disk) if self.has_index(&disk) => {
+                Err(AdminError::Disk(format!("{path} holds the index; use `bulkhead node replace {node}`")))
+            }
+            Some(disk) => Ok(disk),
+        }
     }
 
     fn has_index(&self, disk: &DiskStore) -> bool {

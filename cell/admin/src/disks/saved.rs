@@ -40,10 +40,15 @@ impl SavedDisks {
         unchanged.chain(&self.added).cloned().collect()
     }
 
+    pub(super) fn without(mut self, old: PathBuf) -> Self {
+        self.added.remove(&old);
+        self.replaced.insert(old);
+        self
+    }
+
     pub(super) fn with(mut self, old: Option<PathBuf>, new: PathBuf) -> Self {
         if let Some(old) = old {
-            self.added.remove(&old);
-            self.replaced.insert(old);
+            self = self.without(old);
         }
         self.replaced.remove(&new);
         self.added.insert(new);

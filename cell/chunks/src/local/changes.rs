@@ -28,15 +28,11 @@ impl LocalStore {
     pub async fn replace_disk(&self, old: &Path, new: &Path) -> Result<(), DiskChangeError> {
         let (old, new) = (self.find(old)?, self.resolve(new)?);
         let outage = old.outage().ok_or(DiskChangeError::InService)?;
-        let retire = || {
-            let can_return = |now: Option<&Outage>| matches!(now, None | Some(Outage::Opening | Outage::Hung));
-            self.set.change(&old, can_return, Some(Outage::Failed("it is being replaced".to_owned())));
-        };
         if old.path() == new {
             if old.is_stalled() || outage == Outage::Opening {
                 return Err(DiskChangeError::Busy);
             }
-            retire();
+            self.set.retire(&old);
             old.close().await?;
             let takes_writes = old.takes_writes() || new != self.first().path();
             let disk = self.set.enter(&new, takes_writes, Some(&old))?;
@@ -46,8 +42,25 @@ impl LocalStore {
             return Err(DiskChangeError::Unsupported);
         }
         self.add_disk(&new).await?;
-        retire();
-        self.set.remove(&old);
+        self.forget_disk(&old).await
+    }
+
+    /// Stops using a disk that is out of service.
+    ///
+    /// # Errors
+    /// See [`DiskChangeError`].
+    pub async fn remove_disk(&self, path: &Path) -> Result<(), DiskChangeError> {
+        let disk = self.find(path)?;
+        if disk.has_index() {
+            return Err(DiskChangeError::Unsupported);
+        }
+        disk.outage().ok_or(DiskChangeError::InService)?;
+        self.forget_disk(&disk).await
+    }
+
+    async fn forget_disk(&self, old: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
+        self.set.retire(old);
+        self.set.remove(old);
         old.close_or_log().await;
         let Some(links) = self.set.links.clone() else { return Ok(()) };
         let path = old.path().to_owned();
@@ -124,6 +137,12 @@ impl DiskSet {
         disks.splice(place, [Arc::clone(&disk)]);
         self.disks.store(Arc::new(disks));
         Ok(disk)
+    }
+
+    /// Keeps a disk from returning to service by itself.
+    fn retire(&self, disk: &DiskStore) {
+        let can_return = |now: Option<&Outage>| matches!(now, None | Some(Outage::Opening | Outage::Hung));
+        self.change(disk, can_return, Some(Outage::Failed("it is being replaced".to_owned())));
     }
 
     fn remove(&self, disk: &Arc<DiskStore>) {

@@ -192,6 +192,8 @@ fn in_words(entry: &AuditRecord) -> String {
         "AddDisk" => "disk add",
         "ReplaceDisk" | "TakeDiskOffline" => "disk replace",
         "ReplaceLostDisk" => "disk replace --lost",
+        "RemoveDisk" => "disk remove",
+        "RemoveLostDisk" => "disk remove --lost",
         "CreateToken" => "token create",
         "RevokeToken" => "token revoke",
         "SetSetting" | "StepSetting" | "FinishSetting" => "setting set",

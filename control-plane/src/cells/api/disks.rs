@@ -1,4 +1,6 @@
-//! `/v1/cells/{cell}/nodes/{node}/disks`: adds and replaces disks. The node checks the new disk and stores the change.
+//! `/v1/cells/{cell}/nodes/{node}/disks`: adds, replaces and removes disks.
+//!
+//! The node checks the new disk and stores the change.
 //! The control plane, which sees all nodes, checks that the old disk holds no last copy.
 
 use crate::{
@@ -21,7 +23,7 @@ use axum::{
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId,
-    api::cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk},
+    api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk},
 };
 
 type NodePath = Path<(String, u64)>;
@@ -44,6 +46,14 @@ pub async fn replace_lost(
     Owner::find(cx, path).await?.replace(&wanted, true).await.map(Json)
 }
 
+pub async fn remove(State(cx): State<Context>, path: NodePath, Body(wanted): Body<RemoveDisk>) -> Reply<NodeDisk> {
+    Owner::find(cx, path).await?.remove(&wanted, false).await.map(Json)
+}
+
+pub async fn remove_lost(State(cx): State<Context>, path: NodePath, Body(wanted): Body<RemoveDisk>) -> Reply<NodeDisk> {
+    Owner::find(cx, path).await?.remove(&wanted, true).await.map(Json)
+}
+
 /// The node whose disks change.
 struct Owner {
     cx: Context,
@@ -63,22 +73,37 @@ impl Owner {
         Ok(Self { cx, cell, node, name, nodes })
     }
 
-    /// A disk in service takes two rounds, and the first only takes it offline. Concurrent replacements on other nodes
-    /// therefore see each other before any disk is given up.
     async fn replace(&self, wanted: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
+        let call = || self.cx.cells.replace_disk(&self.cell, self.node.admin, wanted);
+        let result = self.give_up(&wanted.disk, is_lost, call).await?;
         let disks = format!("{} with {}", wanted.disk, wanted.with.as_deref().unwrap_or("a new disk"));
+        self.record(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
+    }
+
+    async fn remove(&self, wanted: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
+        let call = || self.cx.cells.remove_disk(&self.cell, self.node.admin, wanted);
+        let result = self.give_up(&wanted.disk, is_lost, call).await?;
+        self.record(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &wanted.disk, result).await
+    }
+
+    /// A disk in service takes two calls, and the first only takes it offline. Concurrent changes on other nodes
+    /// therefore see each other before any disk is given up. Returns the result of the last call.
+    async fn give_up<F: Future<Output = Result<NodeDisk, CellError>>>(
+        &self,
+        disk: &str,
+        is_lost: bool,
+        call: impl Fn() -> F,
+    ) -> Result<F::Output, Failure> {
         for _ in 0..2 {
             if !is_lost {
-                self.check_copies(&wanted.disk).await?;
+                self.check_copies(disk).await?;
             }
-            match self.cx.cells.replace_disk(&self.cell, self.node.admin, wanted).await {
-                Ok(old) if old.state == NodeDiskState::Offline => {
-                    self.record("TakeDiskOffline", &wanted.disk, Ok(old)).await?;
-                }
-                new => return self.record(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, new).await,
-            }
+            match call().await {
+                Ok(old) if old.state == NodeDiskState::Offline => self.record("TakeDiskOffline", disk, Ok(old)).await?,
+                result => return Ok(result),
+            };
         }
-        Err(Failure::conflict(format!("disk {} returned to service during the replacement; retry", wanted.disk)))
+        Err(Failure::conflict(format!("disk {disk} returned to service meanwhile; retry")))
     }
 
     async fn check_copies(&self, disk: &str) -> Result<(), Failure> {
@@ -99,7 +124,7 @@ impl Owner {
         }
         may_give_up(cell, owner, outage.is_none(), &all).map_err(|why| {
             Failure::conflict(format!(
-                "disk {disk} was not replaced, because it may hold the last copy of some data: {why}. Keep the disk, \
+                "disk {disk} is still needed, because it may hold the last copy of some data: {why}. Keep the disk, \
                  check `bulkhead health` and retry. If its data is permanently lost, add --lost"
             ))
         })

@@ -56,6 +56,8 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ADD_DISK, disks::add)
         .add(endpoints::REPLACE_DISK, disks::replace)
         .add(endpoints::REPLACE_LOST_DISK, disks::replace_lost)
+        .add(endpoints::REMOVE_DISK, disks::remove)
+        .add(endpoints::REMOVE_LOST_DISK, disks::remove_lost)
         .add(endpoints::LOAD, load)
         .add(endpoints::JOBS, jobs)
         .add(endpoints::LIFECYCLE, lifecycle::show)

@@ -18,6 +18,7 @@
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
+//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, as missing. A disk in service is only taken offline |
 //! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is the answer |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
@@ -69,7 +70,7 @@ pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
 pub use coding::CodingFigures;
-pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks};
+pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, RemoveDisk, ReplaceDisk, ShardDisks};
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};

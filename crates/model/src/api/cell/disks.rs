@@ -120,3 +120,11 @@ pub struct ReplaceDisk {
     #[serde(default)]
     pub shared_device: bool,
 }
+
+/// Gives up a disk of a running node without a replacement. The files on the disk are not changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveDisk {
+    /// The disk's path or mount point.
+    pub disk: String,
+}
