@@ -9,7 +9,7 @@
 //! ```
 
 use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, redundancy, start_keys};
-use bulkhead_cell_admin::{Admin, moves::Moves, summary::Summaries};
+use bulkhead_cell_admin::{Admin, disks::LabelDisks, moves::Moves, summary::Summaries};
 use bulkhead_cell_admission::{
     Admission,
     poison::Poison,
@@ -226,6 +226,10 @@ async fn serve(
     endpoint: &Arc<PublicEndpoint>,
 ) -> Result<Vec<Running>, StartError> {
     let (file, cell) = (&config.file, services.admin.calls.clone());
+    // Simulated disks are not directories.
+    if cell.env.tasks.simulated().is_none() {
+        services.admin.jobs.start(LabelDisks::new(services.admin.clone()));
+    }
     let public = Arc::clone(endpoint);
     let summaries = Summaries {
         admin: services.admin.clone(),

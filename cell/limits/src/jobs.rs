@@ -115,3 +115,5 @@ pub const LIFECYCLE_TRIES: usize = 10;
 pub const DAMAGE_SAVED_MAX: usize = 32_768;
 /// How many of them are read again before each round of repair.
 pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;
+/// How often a node looks for data disks that have no label yet.
+pub const DISK_LABEL_INTERVAL: Duration = Duration::from_secs(5);

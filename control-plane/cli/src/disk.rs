@@ -34,7 +34,7 @@ pub enum Command {
         /// Accept a directory that is not a file system of its own.
         #[arg(long)]
         shared_device: bool,
-        /// Accept a disk that this node has used before, and recover its chunks.
+        /// Accept a disk that this node or the node that it replaced has used, and recover its chunks.
         #[arg(long)]
         reuse: bool,
     },

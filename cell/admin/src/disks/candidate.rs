@@ -15,6 +15,8 @@ pub(super) struct Candidate {
     pub shared_device: bool,
     /// `dir` need not be empty.
     pub reuse: bool,
+    /// The disk has the label of this node's predecessor, so `mount` need not be empty either.
+    pub is_adopted: bool,
 }
 
 impl Candidate {
@@ -27,7 +29,9 @@ impl Candidate {
         if !self.mount.is_absolute() || self.mount.components().any(|part| part == Component::ParentDir) {
             return refuse("the path must be absolute, without `..`");
         }
-        if let Some(file) = self.foreign_file()? {
+        if !self.is_adopted
+            && let Some(file) = self.foreign_file()?
+        {
             let file = file.display();
             return refuse(&format!("it is not empty ({file}), and may belong to another node or program"));
         }

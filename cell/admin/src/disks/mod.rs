@@ -2,9 +2,12 @@
 //!
 //! The caller must make sure that a replaced disk holds no last copy. The files on that disk are never changed.
 
+mod adopt;
 mod candidate;
+mod label;
 mod saved;
 
+pub use label::LabelDisks;
 pub use saved::SavedDisks;
 
 use super::{Admin, accounts::json, error::AdminError, storage};
@@ -69,6 +72,12 @@ impl Admin {
     }
 
     async fn add_disk(self, AddDisk { path, shared_device, reuse }: AddDisk) -> Result<NodeDisk, AdminError> {
+        if reuse
+            && self.env.tasks.simulated().is_none()
+            && let Some(disk) = self.adopt_disk(&path, shared_device).await?
+        {
+            return Ok(disk);
+        }
         let Some(known) = self.find_disk(&path) else {
             let dir = self.check_disk(Candidate { reuse, ..self.candidate(path.into(), shared_device) }).await?;
             return self.open_disk(None, dir).await;
@@ -114,7 +123,7 @@ impl Admin {
             Some(_) => {
                 let dir = old.path();
                 let mount = dir.parent().filter(|_| dir.ends_with(&node)).unwrap_or(dir);
-                Candidate { mount: mount.into(), dir: dir.into(), shared_device, reuse: false }
+                Candidate { mount: mount.into(), dir: dir.into(), shared_device, reuse: false, is_adopted: false }
             }
         };
         let dir = self.check_disk(new).await?;
@@ -205,7 +214,13 @@ impl Admin {
     }
 
     fn candidate(&self, mount: PathBuf, shared_device: bool) -> Candidate {
-        Candidate { dir: mount.join(self.node_name()).components().collect(), mount, shared_device, reuse: false }
+        Candidate {
+            dir: mount.join(self.node_name()).components().collect(),
+            mount,
+            shared_device,
+            reuse: false,
+            is_adopted: false,
+        }
     }
 
     /// Finds a disk by its directory or its mount point.

@@ -14,12 +14,12 @@ use crate::{
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_model::NodeId;
-use bulkhead_service::env::Rng;
+use bulkhead_service::{directory, env::Rng};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
-    io,
+    io::{self, IoSlice},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     sync::Arc,
@@ -91,6 +91,34 @@ impl Links {
     fn to(&self, dir: &Path) -> io::Result<Names> {
         let unclaimed = self.unclaimed.lock().remove(dir);
         unclaimed.map_or_else(|| Ok(self.scan()?.remove(dir).unwrap_or_default()), Ok)
+    }
+
+    /// Moves the extents of another node into this node's directory `to`, which is on the same file system. They get
+    /// their links when `to` is next attached. After a crash or an error, another call moves the remaining ones.
+    pub fn inherit(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let source = RealDisk::open(from)?;
+        let mark = to.join(self.owner()?);
+        if !mark.try_exists()? && if_found(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some()) {
+            return Err(io::Error::other(format!("{} has files that this node did not write", to.display())));
+        }
+        directory::make(&mark)?;
+
+        for name in source.list()?.into_iter().filter(|name| is_extent(name)) {
+            let file = source.open(&name)?;
+            let header = match contents::read(&*file, 0, PAGE_BYTES).map(|page| ExtentHeader::decode(&page)) {
+                Ok(Ok(header)) => ExtentHeader { node: self.node, ..header },
+                header => {
+                    tracing::warn!(dir = %from.display(), name, ?header, "ignoring a file without an extent header");
+                    continue;
+                }
+            };
+            // Only the first sector changes, so a power cut leaves either the old header or the new one.
+            file.write_at(&mut [IoSlice::new(&header.encode())], 0)?;
+            file.sync()?;
+            fs::rename(from.join(&name), to.join(&name))?;
+        }
+        File::open(to)?.sync_all()?;
+        source.sync_names()
     }
 
     /// Removes the links to `dir`, and leaves its files alone.
@@ -193,7 +221,7 @@ impl Disk for LinkedDisk {
         }
         let disk = RealDisk::open(&self.dir)?;
         let mut files: BTreeSet<_> = disk.list()?.into_iter().collect();
-        files.retain(|file| file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        files.retain(|file| is_extent(file));
         disk.check()?;
         self.claim(&disk, &files)?;
         let (markers, names): (Names, Names) = names.into_iter().partition(|(_, file)| file == LOCK);
@@ -274,6 +302,10 @@ impl Disk for LinkedDisk {
     fn probe(&self) -> io::Result<()> {
         self.disk()?.probe()
     }
+}
+
+fn is_extent(file: &str) -> bool {
+    file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

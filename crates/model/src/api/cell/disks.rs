@@ -102,7 +102,7 @@ pub struct AddDisk {
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
     pub shared_device: bool,
-    /// Accept a disk that this node has used before. The chunks on it count again.
+    /// Accept a disk that this node or its predecessor has used. The chunks on it count again.
     #[serde(default)]
     pub reuse: bool,
 }

@@ -1,0 +1,85 @@
+//! Takes over a data disk of the node that this one has replaced.
+//!
+//! The extents move to this node's own directory on the disk, because a host deletes the directories of removed nodes.
+
+use super::{OFFLINE, candidate::Candidate, label::Label};
+use crate::{Admin, error::AdminError};
+use bulkhead_model::{NodeId, api::cell::NodeDisk};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+impl Admin {
+    /// Returns `None` if the disk at `path` has no label of another node.
+    pub(super) async fn adopt_disk(&self, path: &str, shared_device: bool) -> Result<Option<NodeDisk>, AdminError> {
+        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        let mount = PathBuf::from(path);
+        let labels = self.on_files(move || find_labels(&mount)).await.map_err(failed)?;
+        let identity = &self.identity;
+        let is_other_node = |label: &Label| label.cell == identity.cell && label.node != identity.node;
+        // Node ids increase, so the last owner has the highest.
+        let last = labels.into_iter().filter(|(_, label)| is_other_node(label)).max_by_key(|(_, label)| label.node);
+        let Some((old_dir, label)) = last else { return Ok(None) };
+
+        // The membership below must be current.
+        self.index.read(self.deadline()).await?;
+        self.check_predecessor(&label).map_err(failed)?;
+        let old_name = format!("{}-{}", label.cell, label.node);
+        let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_name)).unwrap_or(Path::new(path));
+
+        let known = self.find_disk(mount);
+        let dir = match &known {
+            Some(disk) => disk.path().to_owned(),
+            None => {
+                self.check_disk(Candidate { is_adopted: true, ..self.candidate(mount.into(), shared_device) }).await?
+            }
+        };
+        let local = self.chunks.local();
+        local.inherit_extents(old_dir, dir.clone()).await.map_err(failed)?;
+        if known.is_some() {
+            local.take_out(&dir, OFFLINE)?;
+        }
+        self.open_disk(known.map(|_| dir.clone()), dir).await.map(Some)
+    }
+
+    fn check_predecessor(&self, label: &Label) -> io::Result<()> {
+        let refuse =
+            |reason: &str| Err(io::Error::other(format!("it belongs to node {}-{}{reason}", label.cell, label.node)));
+        if !label.is_sealed_with(&self.cell_key) {
+            return refuse(" of another cell with the same name");
+        }
+        let group = self.index.replica().status();
+        if group.slots.contains_key(&label.node) {
+            return refuse(", which is still a member; replace that node first");
+        }
+
+        // With one node in each AZ, slots are not inherited.
+        let in_az: Vec<NodeId> =
+            group.members.iter().filter(|member| member.az == label.az).map(|member| member.node).collect();
+        let has_slot =
+            |node: &&NodeId| in_az.len() == 1 || group.slots.get(node).is_some_and(|slot| slot.number() == label.slot);
+        match in_az.iter().find(has_slot) {
+            Some(successor) if *successor == self.identity.node => Ok(()),
+            Some(successor) => refuse(&format!("; add it to its successor {}-{successor}", label.cell)),
+            None => refuse(", which has no successor"),
+        }
+    }
+}
+
+/// The labels of `mount` and of its subdirectories.
+fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
+    let mut dirs = vec![mount.to_owned()];
+    for entry in fs::read_dir(mount)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() && entry.file_name() != "lost+found" {
+            dirs.push(entry.path());
+        }
+    }
+
+    let mut labels = Vec::new();
+    for dir in dirs {
+        labels.extend(Label::read(&dir)?.map(|label| (dir, label)));
+    }
+    Ok(labels)
+}
