@@ -25,11 +25,10 @@ impl S3Api {
     /// `AccessForbidden` when no rule allows the request.
     pub(super) async fn preflight(&self, cx: &Context) -> Result<Answer, Error> {
         let head = &cx.head;
-        let answer = preflight(head, &rules(&self.cell.index.local(), head)?);
-        if answer.is_ok() || head.address.bucket.is_none() {
-            return answer;
+        if head.address.bucket.is_none() {
+            return preflight(head, &[]);
         }
-        // The node's own view may lack a rule that was just set.
+        // The local index may not yet have a change that the bucket's owner has seen acknowledged.
         let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
         preflight(head, &rules(&view, head)?)
     }

@@ -267,7 +267,7 @@ async fn a_user_loses_its_rights_at_once(root: &Client, bob: &Client) {
     ok(iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Inactive")]).await);
     expect(&soon_refused(bob, get.clone()).await, 403, "AccessDenied");
     ok(iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Active")]).await);
-    assert_eq!(bob.send(get.clone()).await.status, 200);
+    soon_allowed(bob, get.clone()).await;
 
     ok(iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "own")]).await);
     expect(&soon_refused(bob, get.clone()).await, 403, "AccessDenied");
