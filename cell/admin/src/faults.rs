@@ -36,10 +36,17 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<FaultStatus> {
 
 /// `DELETE /admin/v1/drill`: works after the mark has expired too, since the ballast may be left.
 pub(super) async fn end(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
+    let was_certifying = admin.injector.is_certifying();
     admin.injector.end();
     admin.chunks.local().forget_latencies();
     if admin.index.read(admin.deadline()).await?.ballast()? != Usage::default() {
         admin.execute(Command::SetBallast { ballast: Usage::default() }).await?;
+    }
+    if was_certifying {
+        // The deleted test objects are freed only after their epoch is closed, which the second rotation does.
+        for _ in 0..2 {
+            admin.index.rotate_epoch(admin.deadline()).await?;
+        }
     }
     Ok(StatusCode::NO_CONTENT)
 }
