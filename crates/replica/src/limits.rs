@@ -167,6 +167,8 @@ pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub const SCRUB_IDLE_FACTOR: u32 = 4;
 /// How often a node checks whether its state is damaged, and whether it can restart to rebuild it.
 pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a damaged node waits for the others to report the condition of their states.
+pub const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that could not rebuild its state runs for this long before it restarts again.
 pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 /// Most files in a checkpoint.

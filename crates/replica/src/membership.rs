@@ -193,7 +193,7 @@ impl Membership<'_> {
             succession.unwrap_or_else(|| Succession { heirs: BTreeMap::new(), voters: ids.clone() });
         let now: BTreeSet<u64> = group.voter_ids().collect();
         // openraft removes the voters that leave, but not the learners.
-        let unnamed: BTreeSet<u64> = group.learner_ids().filter(|id| !ids.contains(id)).collect();
+        let unnamed: BTreeSet<u64> = group.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
         if now == voters && unnamed.is_empty() && group.get_joint_config().len() == 1 {
             return Ok(());
         }

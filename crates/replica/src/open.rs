@@ -16,9 +16,9 @@ use crate::{
     read_index::Follower,
     reads::{self, Confirmed, Reads},
     rebuild,
-    reports::{Reporter, Reports},
+    reports::Reporter,
     scrub,
-    slow_leader::{Latencies, LatencyProber},
+    slow_leader::LatencyProber,
     store::Store,
     transfers::Transfers,
     types::Raft,
@@ -83,7 +83,6 @@ pub(crate) async fn open(
     let leading = Leading { raft: raft.clone(), env: env.clone(), gate: gate.clone() };
     let quorum = Arc::<Quorum>::default();
     let proposals = Arc::new(Proposals::new(node, leading.clone(), peers.clone(), Arc::clone(&quorum)));
-    let (latencies, reports) = (Arc::<Latencies>::default(), Arc::<Reports>::default());
     let served = Served {
         node,
         life,
@@ -91,8 +90,9 @@ pub(crate) async fn open(
         leading,
         checkpoints,
         transfers: Arc::clone(&transfers),
-        latencies: Arc::clone(&latencies),
-        reports: Arc::clone(&reports),
+        latencies: Arc::default(),
+        reports: Arc::default(),
+        is_restarting: AtomicBool::new(false),
         called_for_earlier_life: AtomicBool::new(false),
     };
     let served = Arc::new(served);
@@ -110,22 +110,7 @@ pub(crate) async fn open(
         clock: env.clock.clone(),
     };
     env.tasks.spawn("replica.watch", watcher.run());
-    let (formats, clock) = (reports.formats.subscribe(), env.clock.clone());
-    let reporter = Reporter { raft: raft.clone(), node, peers: peers.clone(), reports, clock };
-    start_reports(&env, reporter, Raiser { raft: raft.clone(), node, gate: gate.clone(), formats, stop: stop.clone() });
-    let (clock, probing) = (env.clock.clone(), stop.clone());
-    let (log_timed, asked) = (log.clone(), peers.clone());
-    let prober = LatencyProber {
-        raft: raft.clone(),
-        node,
-        log: log_timed,
-        peers: asked,
-        latencies,
-        quorum,
-        clock,
-        stop: probing,
-    };
-    env.tasks.spawn("replica.latency", prober.run());
+    start_peer_tasks(&served, &peers, log.clone(), quorum, &stop);
     let reads = start_reads(&env, Arc::clone(&proposals), stop.clone());
     let (node, _lock) = (config.node, lock);
     Ok(Parts {
@@ -196,10 +181,30 @@ fn settings() -> openraft::Config {
     }
 }
 
-/// Starts the reports to the other members, and what raises the group's version by their answers.
-fn start_reports(env: &Env, reporter: Reporter, raiser: Raiser) {
-    env.tasks.spawn("replica.reports", reporter.run(raiser.stop.clone()));
+/// Starts the reports to the other members, the raising of the group's version, and the latency probes.
+fn start_peer_tasks(served: &Served, peers: &Peers, log: Log, quorum: Arc<Quorum>, stop: &CancellationToken) {
+    let Leading { raft, env, gate } = &served.leading;
+    let node = served.node;
+    let reports = Arc::clone(&served.reports);
+    let formats = reports.formats.subscribe();
+
+    let reporter = Reporter { raft: raft.clone(), node, peers: peers.clone(), reports, clock: env.clock.clone() };
+    env.tasks.spawn("replica.reports", reporter.run(stop.clone()));
+
+    let raiser = Raiser { raft: raft.clone(), node, gate: gate.clone(), formats, stop: stop.clone() };
     env.tasks.spawn("replica.version", raiser.run());
+
+    let prober = LatencyProber {
+        raft: raft.clone(),
+        node,
+        log,
+        peers: peers.clone(),
+        latencies: Arc::clone(&served.latencies),
+        quorum,
+        clock: env.clock.clone(),
+        stop: stop.clone(),
+    };
+    env.tasks.spawn("replica.latency", prober.run());
 }
 
 /// Starts the one task that runs read-index rounds.

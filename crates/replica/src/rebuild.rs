@@ -5,14 +5,14 @@
 //! member. If no node has an intact state, the damaged one is kept and serves all rows that it can still read.
 
 use crate::{
-    limits::{DAMAGE_CHECK_INTERVAL, REBUILD_RETRY_DELAY, REPORT_TIMEOUT},
+    limits::{CONDITION_TIMEOUT, DAMAGE_CHECK_INTERVAL, REBUILD_RETRY_DELAY},
     medium::Log,
     membership::successors,
-    network::{Peers, Served, path},
+    network::{Peers, Served, path, wire},
     quorum::is_majority,
     snapshot::{self, Checkpoints, Saved, on_disk},
     store::{
-        Store,
+        DamageRecord, Store, files,
         verify::{Purpose, verify},
     },
     types::{Membership, Peer, position},
@@ -29,12 +29,15 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs, io,
     path::PathBuf,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 use tokio_util::io::StreamReader;
+
+/// The group's members, for a rebuild that was interrupted after it had deleted the checkpoint.
+const MEMBERS: &str = "MEMBERS";
 
 /// A node's report on its state.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -55,8 +58,9 @@ async fn survey(node: u64, group: &Membership, peers: &Peers) -> BTreeMap<u64, C
     let mut calls = Vec::new();
     for (&id, peer) in group.nodes() {
         if id != node {
-            calls
-                .push(async move { Some((id, peers.ask(id, peer, path::CONDITION, &(), REPORT_TIMEOUT).await.ok()?)) });
+            calls.push(
+                async move { Some((id, peers.ask(id, peer, path::CONDITION, &(), CONDITION_TIMEOUT).await.ok()?)) },
+            );
         }
     }
     join_all(calls).await.into_iter().flatten().collect()
@@ -71,7 +75,7 @@ fn may_restart(node: u64, purged: u64, voters: &[BTreeSet<u64>], others: &BTreeM
 /// Returns when the state is damaged and the node should restart. Until then, a damaged leader tries to step down.
 pub(crate) async fn restart_wanted(node: &Served, peers: &Peers, has_failed_to_rebuild: bool) {
     let clock = &node.leading.env.clock;
-    let retry_at = has_failed_to_rebuild.then(|| clock.now() + REBUILD_RETRY_DELAY);
+    let mut retry_at = has_failed_to_rebuild.then(|| clock.now() + REBUILD_RETRY_DELAY);
     loop {
         clock.pause(DAMAGE_CHECK_INTERVAL).await;
         let is_damaged = node.leading.gate.store.damage().is_some();
@@ -83,9 +87,20 @@ pub(crate) async fn restart_wanted(node: &Served, peers: &Peers, has_failed_to_r
         let metrics = node.raft.metrics().borrow_watched().clone();
         let group = metrics.membership_config.membership();
         let others = survey(node.node, group, peers).await;
-        let is_due = retry_at.is_none_or(|retry_at| clock.now() >= retry_at);
-        if is_due && may_restart(node.node, position(metrics.purged.as_ref()), group.get_joint_config(), &others) {
-            return;
+        let is_safe =
+            |others: &_| may_restart(node.node, position(metrics.purged.as_ref()), group.get_joint_config(), others);
+        if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe(&others) {
+            if let Err(error) = prepare_restart(node).await {
+                tracing::error!(%error, "cannot copy the index");
+                retry_at = Some(clock.now() + REBUILD_RETRY_DELAY);
+                continue;
+            }
+            // Of two nodes that decide at the same time, at least one sees the other's flag in the second survey.
+            node.is_restarting.store(true, Ordering::SeqCst);
+            if is_safe(&survey(node.node, group, peers).await) {
+                return;
+            }
+            node.is_restarting.store(false, Ordering::SeqCst);
         }
 
         let is_intact = |id: &u64| others.get(id).is_some_and(|other| !other.is_damaged);
@@ -96,6 +111,19 @@ pub(crate) async fn restart_wanted(node: &Served, peers: &Peers, has_failed_to_r
             tracing::warn!(%error, "a leader with a damaged index cannot step down");
         }
     }
+}
+
+/// Fails if a restart would be useless, because the next process would not know of the damage or would lack space.
+async fn prepare_restart(node: &Served) -> io::Result<()> {
+    let database = node.leading.gate.store.database();
+    let checkpoints = Arc::clone(&node.checkpoints);
+    let check = move || {
+        database.damage().map_or(Ok(()), DamageRecord::persist)?;
+        let Some(saved) = checkpoints.current() else { return Ok(()) };
+        let files = files::children(&saved.database())?;
+        checkpoints.require_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
+    };
+    on_disk(&node.leading.env.tasks, check).await
 }
 
 /// The rebuild of a store that is not open.
@@ -142,7 +170,13 @@ impl Rebuild<'_> {
                 group = Some(newer);
             }
         }
-        Ok(group.unwrap_or_default())
+        match group {
+            Some(group) => Ok(group),
+            None if self.dir.join(MEMBERS).try_exists()? => {
+                wire::decode(&fs::read(self.dir.join(MEMBERS))?).map_err(io::Error::other)
+            }
+            None => Ok(Membership::default()),
+        }
     }
 
     async fn download(&self, source: u64, peer: &Peer, purged: u64) -> io::Result<Arc<Saved>> {
@@ -161,6 +195,8 @@ impl Rebuild<'_> {
     async fn install(self, copy: Arc<Saved>) -> io::Result<()> {
         let checkpoints = Arc::clone(self.checkpoints);
         let install = move || {
+            let members = wire::encode(copy.applied().membership.membership()).map_err(io::Error::other)?;
+            files::replace(&self.dir.join(MEMBERS), &members)?;
             // The checkpoint shares the damaged files, and openraft would install it if it were ahead of the copy.
             checkpoints.delete_current()?;
             Store::replace_closed(&self.dir, &copy.database()).map_err(io::Error::other)

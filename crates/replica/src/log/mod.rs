@@ -262,7 +262,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, APPEND_BYTES_MAX).await
     }
 
-    /// Reads in pieces, so that replaying a long log does not hold it in memory.
+    /// Reads in pieces, so that a long range does not block the writer.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,

@@ -66,6 +66,8 @@ pub(crate) struct Served {
     pub transfers: Arc<Transfers>,
     pub latencies: Arc<Latencies>,
     pub reports: Arc<Reports>,
+    /// This node is about to restart to rebuild its state, so others must not count on its vote.
+    pub is_restarting: AtomicBool,
     /// A peer called this node by an earlier life: its data are gone.
     pub called_for_earlier_life: AtomicBool,
 }
@@ -236,6 +238,9 @@ async fn install(State(node): Node, request: Request) -> Result<Bytes, Refused> 
 async fn condition(State(node): Node, request: Request) -> Result<Bytes, Refused> {
     let report = |()| async move {
         node.raft.metrics().borrow_watched().running_state.clone()?;
+        if node.is_restarting.load(Ordering::SeqCst) {
+            return Err(Fatal::Stopped);
+        }
         let store = &node.leading.gate.store;
         let applied = *store.watch_applied().borrow();
         Ok::<_, Fatal<TypeConfig>>(Condition { is_damaged: store.damage().is_some(), applied })

@@ -152,6 +152,16 @@ impl Checkpoints {
         files::free_bytes(&self.dir)
     }
 
+    /// Fails unless a checkpoint of this size fits on the disk.
+    pub fn require_space(&self, bytes: u64) -> io::Result<()> {
+        let free = self.free_bytes()?;
+        if free >= bytes {
+            return Ok(());
+        }
+        let reason = format!("the checkpoint needs {bytes} bytes, but {free} are free; free space on the index's disk");
+        Err(io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+
     /// Starts to delete the files of a transfer that a node with `applied` entries no longer needs.
     pub fn discard_obsolete(&self, applied: u64, tasks: &Tasks) {
         let Ok(mut partial) = Arc::clone(&self.partial).try_lock_owned() else { return };

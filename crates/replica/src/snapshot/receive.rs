@@ -40,12 +40,7 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     let head = Head::decode(&head)?;
     // A stream cannot use the files of an interrupted transfer, and may need their space.
     to.discard_obsolete(u64::MAX, tasks);
-
-    let bytes = head.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add);
-    if bytes > to.free_bytes()? {
-        let reason = format!("the checkpoint needs {bytes} bytes; free space on the index's disk");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
-    }
+    to.require_space(head.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add))?;
 
     let name = format!("i-{:010}", to.next.fetch_add(1, Ordering::Relaxed));
     let (dir, tmp) = (to.incoming.join(&name), to.incoming.join(format!("{name}.tmp")));

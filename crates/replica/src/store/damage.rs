@@ -11,6 +11,12 @@ use std::{
 
 const FILE: &str = "DAMAGED";
 
+/// Whether an error reports corrupt data or a bad sector. RocksDB gives the error number of the latter only as text.
+pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
+    let is_bad_sector = error.kind() == ErrorKind::IOError && error.as_ref().ends_with("Input/output error");
+    is_bad_sector || error.kind() == ErrorKind::Corruption
+}
+
 pub(crate) struct DamageRecord {
     path: PathBuf,
     reason: OnceLock<String>,
@@ -44,9 +50,17 @@ impl DamageRecord {
         });
     }
 
-    /// Converts an error of the database, and records it if it reports corruption.
+    /// Writes the record if [`Self::set`] could not.
+    pub fn persist(&self) -> io::Result<()> {
+        match self.reason() {
+            Some(reason) if !self.path.try_exists()? => files::replace(&self.path, reason.as_bytes()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Converts an error of the database, and records it if it reports damage.
     pub fn observe(&self, error: rocksdb::Error) -> StoreError {
-        if error.kind() == ErrorKind::Corruption {
+        if is_damage(&error) {
             self.set(error.as_ref());
         }
         failed(error)

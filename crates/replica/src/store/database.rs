@@ -53,11 +53,11 @@ impl Rocks {
         resources: Resources,
         may: Make,
     ) -> Result<Self, StoreError> {
+        let damage = DamageRecord::load(&dir)?;
         // Has few shards, so it also holds the large index and filter blocks of files that older builds wrote.
         let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
         let mut options = options::of_database(resources);
         options.create_if_missing(may == Make::Absent);
-        let damage = DamageRecord::load(&dir)?;
         let mut all = descriptors(families, &cache, resources);
         all.extend(
             unknown(&options, &dir, families)

@@ -1,12 +1,12 @@
 //! Reads every row of a checkpoint, which makes RocksDB verify the checksums of its blocks and blobs.
 
-use super::{memory::MemoryDatabase, options};
+use super::{damage::is_damage, memory::MemoryDatabase, options};
 use crate::{
     limits::{SCRUB_IDLE_FACTOR, VERIFY_STEP_BYTES},
     resources::Resources,
 };
 use bulkhead_service::{Env, env::BlockingError};
-use rocksdb::{Cache, ColumnFamilyDescriptor, DB, ErrorKind, ReadOptions};
+use rocksdb::{Cache, ColumnFamilyDescriptor, DB, ReadOptions};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
@@ -21,13 +21,7 @@ pub(crate) enum VerifyError {
 
 impl From<rocksdb::Error> for VerifyError {
     fn from(error: rocksdb::Error) -> Self {
-        // RocksDB reports the error number of a bad sector only as text.
-        let is_bad_sector = error.kind() == ErrorKind::IOError && error.as_ref().ends_with("Input/output error");
-        if is_bad_sector || error.kind() == ErrorKind::Corruption {
-            Self::Damaged(error.into_string())
-        } else {
-            Self::Unreadable(error)
-        }
+        if is_damage(&error) { Self::Damaged(error.into_string()) } else { Self::Unreadable(error) }
     }
 }
 
