@@ -20,7 +20,7 @@ use crate::{
 use arc_swap::ArcSwapOption;
 use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
 use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
-use bulkhead_service::Env;
+use bulkhead_service::{Env, build};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{
@@ -138,7 +138,10 @@ impl ChunkStore {
     /// [`PutError`] says what was missing. The bytes may be durable somewhere all the same.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
         self.count_operation();
-        let max = self.shared.local.chunk_bytes_max();
+        let local = &self.shared.local;
+        // After a rollback, an older build could neither repair nor compact a chunk above the cell's own size.
+        let allows_larger = data.len() > local.chunk_bytes() as usize && !build::is_on_trial();
+        let max = if allows_larger { local.chunk_bytes_max() } else { local.chunk_bytes() };
         if data.is_empty() || data.len() > max as usize {
             return Err(PutError::Size { bytes: data.len(), max });
         }

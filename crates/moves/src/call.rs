@@ -255,6 +255,7 @@ impl Call {
             | Self::ProvenForget { .. }
             | Self::IsProvisional
             | Self::BeginSeries { .. }
+            | Self::Damage(crate::damage::DamageCall::Inspect { .. })
             | Self::Inspect { .. } => true,
             Self::Pin { .. }
             | Self::Forget { .. }

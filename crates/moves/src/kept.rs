@@ -32,10 +32,11 @@ pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Re
 pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Inspection, Failure> {
     let since = pace.clock.now();
     let inspection = match home.call(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await {
-        // Older builds do not report the chunks that they skip.
+        // Older builds do not report the chunks that they skip, but those are among the lost ones.
         Err(failure) if failure.is_unreadable() => {
             let (next, bytes) = home.call(&Call::Inspect { from }).await?;
-            Inspection { next, bytes, skipped: Vec::new() }
+            let skipped = home.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.name)).collect();
+            Inspection { next, bytes, skipped }
         }
         result => result?,
     };

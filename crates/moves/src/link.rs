@@ -3,6 +3,7 @@
 use crate::{
     Order,
     call::{self, Call, Chunk, Failure, Status, Terms},
+    damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
     ticket::{PEER_HEADER, PublicKey, Ticket},
 };
@@ -116,6 +117,16 @@ impl Link {
         match nodes.json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
             Ok(log) => Ok(Some(log)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) => Err(Failure::Transient(error.to_string()).of(&self.cell)),
+        }
+    }
+
+    /// The account's lost chunks according to the node that answered last. Builds without that list skip no chunks.
+    pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, Failure> {
+        let node = self.nodes[self.current.load(Ordering::Relaxed) % self.nodes.len()];
+        match self.client.json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await {
+            Ok(all) => Ok(all.into_iter().filter(|chunk| chunk.object.account_id == self.account).collect()),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
             Err(error) => Err(Failure::Transient(error.to_string()).of(&self.cell)),
         }
     }

@@ -4,7 +4,7 @@
 
 use super::{OFFLINE, candidate::Candidate, label::Label};
 use crate::{Admin, error::AdminError};
-use bulkhead_model::{NodeId, api::cell::NodeDisk};
+use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -36,11 +36,19 @@ impl Admin {
             }
         };
         let local = self.chunks.local();
-        local.inherit_extents(old_dir, dir.clone()).await.map_err(failed)?;
+        let left = local.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(failed)?;
         if known.is_some() {
             local.take_out(&dir, OFFLINE)?;
         }
-        self.open_disk(known.map(|_| dir.clone()), dir).await.map(Some)
+        let disk = self.open_disk(known.map(|_| dir.clone()), dir).await?;
+        if left > 0 {
+            return Err(AdminError::Disk(format!(
+                "the disk was added, but {} could not be moved from {}; check the node's log, and repeat the command",
+                text::count(left, "file"),
+                old_dir.display()
+            )));
+        }
+        Ok(Some(disk))
     }
 
     fn check_predecessor(&self, label: &Label) -> io::Result<()> {
@@ -79,7 +87,11 @@ fn find_labels(mount: &Path) -> io::Result<Vec<(PathBuf, Label)>> {
 
     let mut labels = Vec::new();
     for dir in dirs {
-        labels.extend(Label::read(&dir)?.map(|label| (dir, label)));
+        match Label::read(&dir) {
+            Ok(label) => labels.extend(label.map(|label| (dir, label))),
+            // The node recognises its own disks without a label, and refuses all others.
+            Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot read the label of a disk"),
+        }
     }
     Ok(labels)
 }

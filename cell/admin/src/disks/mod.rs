@@ -137,14 +137,15 @@ impl Admin {
     async fn remove_disk(self, RemoveDisk { disk }: RemoveDisk) -> Result<NodeDisk, AdminError> {
         let old = self.find_data_disk(&disk)?;
         let local = self.chunks.local();
+        let needed = self.identity.disks_min;
+        let is_last = !local.disks().iter().any(|other| other.takes_writes() && other.path() != old.path());
+        if is_last || old.is_in_service() && old.takes_writes() && local.shard_disks(needed).writable <= needed {
+            let node = self.node_name();
+            return Err(AdminError::Disk(format!(
+                "node {node} would have too few disks without {disk}; use `bulkhead disk replace` instead"
+            )));
+        }
         if old.is_in_service() {
-            let needed = self.identity.disks_min.max(1);
-            if old.takes_writes() && local.shard_disks(needed).writable <= needed {
-                let node = self.node_name();
-                return Err(AdminError::Disk(format!(
-                    "node {node} would have too few disks without {disk}; use `bulkhead disk replace` instead"
-                )));
-            }
             local.take_out(old.path(), OFFLINE)?;
             return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old) });
         }

@@ -10,7 +10,7 @@ use super::{Disk, DiskFile, RealDisk, lock::LOCK};
 use crate::{
     contents,
     extent::{ExtentNumbers, FileName},
-    format::{ExtentHeader, PAGE_BYTES},
+    format::{ExtentHeader, FormatError, PAGE_BYTES},
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_model::NodeId;
@@ -94,8 +94,8 @@ impl Links {
     }
 
     /// Moves the extents of another node into this node's directory `to`, which is on the same file system. They get
-    /// their links when `to` is next attached. After a crash or an error, another call moves the remaining ones.
-    pub fn inherit(&self, from: &Path, to: &Path) -> io::Result<()> {
+    /// their links when `to` is next attached. Returns the number that could not be moved. Safe to repeat.
+    pub fn inherit(&self, from: &Path, to: &Path) -> io::Result<usize> {
         let source = RealDisk::open(from)?;
         let mark = to.join(self.owner()?);
         if !mark.try_exists()? && if_found(fs::read_dir(to))?.is_some_and(|mut entries| entries.next().is_some()) {
@@ -103,22 +103,32 @@ impl Links {
         }
         directory::make(&mark)?;
 
+        let mut failed = 0;
         for name in source.list()?.into_iter().filter(|name| is_extent(name)) {
-            let file = source.open(&name)?;
-            let header = match contents::read(&*file, 0, PAGE_BYTES).map(|page| ExtentHeader::decode(&page)) {
-                Ok(Ok(header)) => ExtentHeader { node: self.node, ..header },
-                header => {
-                    tracing::warn!(dir = %from.display(), name, ?header, "ignoring a file without an extent header");
-                    continue;
-                }
-            };
-            // Only the first sector changes, so a power cut leaves either the old header or the new one.
-            file.write_at(&mut [IoSlice::new(&header.encode())], 0)?;
-            file.sync()?;
-            fs::rename(from.join(&name), to.join(&name))?;
+            let rewritten = source.open(&name).and_then(|file| self.rewrite_header(&*file));
+            if let Err(error) = rewritten.and_then(|()| fs::rename(from.join(&name), to.join(&name))) {
+                tracing::error!(dir = %from.display(), name, %error, "cannot take over an extent");
+                failed += 1;
+            }
         }
         File::open(to)?.sync_all()?;
-        source.sync_names()
+        source.sync_names().map(|()| failed)
+    }
+
+    /// Makes this node the owner of an extent. A file with neither header nor footer has no readable chunks.
+    fn rewrite_header(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let len = file.len()?;
+        let header = match ExtentHeader::decode(&contents::read(file, 0, PAGE_BYTES.min(len))?) {
+            Ok(header) => ExtentHeader { node: self.node, ..header },
+            Err(error @ FormatError::Version(_)) => return Err(io::Error::other(error)),
+            Err(_) => {
+                let Some((trailer, _)) = contents::footer(file, len) else { return Ok(()) };
+                ExtentHeader { node: self.node, extent: 0, nonce: trailer.nonce }
+            }
+        };
+        // Only the first sector changes, so a power cut leaves either the old header or the new one.
+        file.write_at(&mut [IoSlice::new(&header.encode())], 0)?;
+        file.sync()
     }
 
     /// Removes the links to `dir`, and leaves its files alone.

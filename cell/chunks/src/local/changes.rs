@@ -46,12 +46,13 @@ impl LocalStore {
     }
 
     /// Moves the extents in `from` into this node's directory `to`. They count once `to` is added or reopened.
+    /// Returns the number of extents that could not be moved.
     ///
     /// The caller must know that they were written in this cell, by a node that has left it.
     ///
     /// # Errors
-    /// When `from` is in use, is read-only, or is on another file system.
-    pub async fn inherit_extents(&self, from: PathBuf, to: PathBuf) -> io::Result<()> {
+    /// When `from` is in use, or `to` belongs to another node.
+    pub async fn inherit_extents(&self, from: PathBuf, to: PathBuf) -> io::Result<usize> {
         let links = self.set.links.clone().ok_or(io::ErrorKind::Unsupported)?;
         self.set.env.tasks.blocking(move || links.inherit(&from, &to)).await.map_err(io::Error::other)?
     }

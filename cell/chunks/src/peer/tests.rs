@@ -163,7 +163,7 @@ async fn a_put_that_says_too_little_or_sends_too_much_is_refused() {
     let (env, store) = (Env::system(), store(1).await);
     let peer = serve(&env, store.clone()).await;
     assert_eq!(raw_put(peer, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
-    let large = Payload::seal(vec![0; LEN as usize + 1].into());
+    let large = Payload::seal(vec![0; store.local().chunk_bytes_max() as usize + 1].into());
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
     headers.insert(wire::CRCS, wire::crcs_header(large.crcs()));

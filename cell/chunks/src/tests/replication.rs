@@ -45,7 +45,7 @@ async fn cell_of(members: Vec<Member>) -> Cell {
         let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
         let store =
             ChunkStore::open(config(node), Arc::new(disk.clone()), remote, Env::for_tests(node)).await.expect("opens");
-        store.set_topology(Topology::new(members()));
+        store.set_topology(Topology::new(members.clone()));
         loopback.add(NodeId(node), Arc::clone(store.local()));
         stores.push(store);
     }

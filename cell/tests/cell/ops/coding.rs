@@ -71,7 +71,7 @@ async fn copies_are_freed_only_after_the_grace_period_and_while_every_shard_exis
     lose(&cell, *shards.iter().rfind(|shard| shard.blob != lost.blob).expect("coded"));
     step_all(&cell, |cx| Copies::new(cx, SCHEME)).await;
     assert_eq!(records(&cell).0, copies, "a shard is missing");
-    step_all(&cell, Repair).await;
+    step_all(&cell, |cx| Repair::new(cx, None)).await;
     step_all(&cell, |cx| Copies::new(cx, SCHEME)).await;
     assert_eq!(records(&cell), (vec![ChunkId { index: 0, ..lost }; 3], shards), "only the uncoded blob has copies");
     assert_eq!(cell.get(4, "intact").await.expect("readable"), body);

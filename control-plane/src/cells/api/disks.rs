@@ -54,6 +54,12 @@ pub async fn remove_lost(State(cx): State<Context>, path: NodePath, Body(wanted)
     Owner::find(cx, path).await?.remove(&wanted, true).await.map(Json)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Replacement,
+    Removal,
+}
+
 /// The node whose disks change.
 struct Owner {
     cx: Context,
@@ -75,14 +81,14 @@ impl Owner {
 
     async fn replace(&self, wanted: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
         let call = || self.cx.cells.replace_disk(&self.cell, self.node.admin, wanted);
-        let result = self.give_up(&wanted.disk, is_lost, call).await?;
+        let result = self.give_up(&wanted.disk, Change::Replacement, is_lost, call).await?;
         let disks = format!("{} with {}", wanted.disk, wanted.with.as_deref().unwrap_or("a new disk"));
         self.record(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
     }
 
     async fn remove(&self, wanted: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
         let call = || self.cx.cells.remove_disk(&self.cell, self.node.admin, wanted);
-        let result = self.give_up(&wanted.disk, is_lost, call).await?;
+        let result = self.give_up(&wanted.disk, Change::Removal, is_lost, call).await?;
         self.record(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &wanted.disk, result).await
     }
 
@@ -91,12 +97,13 @@ impl Owner {
     async fn give_up<F: Future<Output = Result<NodeDisk, CellError>>>(
         &self,
         disk: &str,
+        change: Change,
         is_lost: bool,
         call: impl Fn() -> F,
     ) -> Result<F::Output, Failure> {
         for _ in 0..2 {
             if !is_lost {
-                self.check_copies(disk).await?;
+                self.check_copies(disk, change).await?;
             }
             match call().await {
                 Ok(old) if old.state == NodeDiskState::Offline => self.record("TakeDiskOffline", disk, Ok(old)).await?,
@@ -106,7 +113,7 @@ impl Owner {
         Err(Failure::conflict(format!("disk {disk} returned to service meanwhile; retry")))
     }
 
-    async fn check_copies(&self, disk: &str) -> Result<(), Failure> {
+    async fn check_copies(&self, disk: &str, change: Change) -> Result<(), Failure> {
         let Self { cx, cell, name, nodes, .. } = self;
         let all = copies(&cx.cells, cell, nodes).await?;
         let silent = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
@@ -115,7 +122,10 @@ impl Owner {
         let mut out = owner.disks.iter().flatten().filter(|one| !one.state.is_in_service());
         let outage = out.find(|one| paths.contains(&one.path.as_str().into())).map(|one| one.state);
         // An offline disk can be returned to service, so its replacement can wait.
-        if owner.disks_short > 0 && outage.is_some_and(|state| state != NodeDiskState::Offline) {
+        if change == Change::Replacement
+            && owner.disks_short > 0
+            && outage.is_some_and(|state| state != NodeDiskState::Offline)
+        {
             let record = super::record(cx, cell).await?;
             let erasure = cx.provisioner.blueprint(cell, &record)?.erasure();
             if erasure.is_some_and(|erasure| is_within_margin(erasure.scheme, &all)) {

@@ -73,7 +73,7 @@ pub async fn write(archive: &Archive, handle: &ChainHandle, source: &Export<'_>)
     }
 }
 
-/// Refuses to extend a backup unless the cell confirms that every chunk missing from it is still unrecoverable.
+/// Refuses to extend a backup if the cell can now read a chunk that is missing from it.
 /// Unchanged objects are not exported again, so only a full backup can add a chunk that has returned.
 async fn check_skipped_chunks(chain: &Chain, link: &Link) -> Result<(), BackupError> {
     let skipped = chain.skipped();
@@ -86,11 +86,8 @@ async fn check_skipped_chunks(chain: &Chain, link: &Link) -> Result<(), BackupEr
             Ok(_) => {
                 return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
             }
-            Err(error) => {
-                return Err(BackupError::Refused(format!(
-                    "cannot check a chunk that the previous backup lacks: {error}"
-                )));
-            }
+            // It was freed, or a node is down. A full backup could not add it now, and the next backup asks again.
+            Err(error) => tracing::debug!(%error, "cannot read a chunk that the previous backup lacks"),
         }
     }
     Ok(())
