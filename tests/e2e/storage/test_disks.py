@@ -80,6 +80,7 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     for path in (first, second):
         fleet.run("disk", "add", node, path, SHARED_DEVICE)
     check_refusals(fleet, node, f"{cell}-2", first)
+    wait("the labels", lambda: all((path / node / "label.json").exists() for path in (first, second)))
     bodies, stop = account.fill("data", 40, 50_000), threading.Event()
     assert all(disk["chunks"] for disk in disks(fleet, node).values())
 

@@ -1,86 +1,14 @@
 """Erasure-coded data through lost AZs, lost disks and transfers. A directory stands for each disk."""
 
-import contextlib
-import os
-import shutil
 from pathlib import Path
 
 from support import dedup
+from support.coded import CODED, MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, blueprint, one_cell, read, wait
 from support.objects import Objects, data, place
-from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
+from support.storage import damaged, is_unreadable
 
 WAIT = ("--wait", DEADLINE_SECONDS)
-MIB = 1 << 20
-SIZES = {"chunk_bytes": MIB, "extent_bytes": 4 * MIB}
-CODED = {"base": "dev-coded", "after_seconds": 1, "gets_per_second": 100_000} | SIZES
-coded = blueprint(name="dev", **CODED)
-
-
-class Cell:
-    """A cell of three nodes with three disks each, so that every disk holds one shard of every chunk."""
-
-    def __init__(self, fleet, name):
-        self.fleet, self.name = fleet, name
-        self.nodes = [f"{name}-{number}" for number in (1, 2, 3)]
-
-    def storage(self):
-        def reports():
-            found = [node["storage"] for node in self.fleet.json("cell", "show", self.name)["storage"]["nodes"]]
-            return all(found) and found
-
-        return wait(f"the nodes of {self.name}", reports)
-
-    def wait_for_shards_only(self, stored):
-        """Waits until `stored` bytes are coded and their copies are freed."""
-
-        def is_finished():
-            nodes = self.storage()
-            coding, live = nodes[0]["coding"], sum(extent["live"] for node in nodes for extent in node["extents"])
-            is_coded = coding["waiting_bytes"] + coding["coded_bytes"] == 0 and coding["shards_only_bytes"] >= stored
-            return is_coded and live <= 1.85 * coding["shards_only_bytes"] + 3 * coding["small_bytes"]
-
-        wait(f"coding in {self.name}", is_finished)
-
-    def wait_for_shards(self, chunks):
-        def counts():
-            return [disk["chunks"] for node in self.storage() for disk in node["disks"] if disk["state"] == "healthy"]
-
-        wait(f"{chunks} shards on each disk", lambda: [count for count in counts() if count] == [chunks] * 9)
-
-    def disks(self, node):
-        """The states of the disks without the index, by directory."""
-        disks = self.fleet.json("disk", "list", node)[0]["disks"]
-        return {Path(disk["path"]): disk["state"] for disk in disks if not disk["has_index"]}
-
-    def wait_for_disk(self, node, disk, state):
-        wait(f"{disk} to be {state}", lambda: self.disks(node)[disk] == state)
-
-    @contextlib.contextmanager
-    def without_disk(self, node):
-        disk = min(self.disks(node))
-        away = disk.rename(Path(self.fleet.dir, "unmounted"))
-        self.wait_for_disk(node, disk, "missing")
-        yield
-        away.rename(disk)
-        self.wait_for_disk(node, disk, "healthy")
-
-    def destroy_disks(self, *counts):
-        """Deletes this many disks of each node."""
-        lost = [(node, disk) for node, n in zip(self.nodes, counts, strict=True) for disk in list(self.disks(node))[:n]]
-        assert len(lost) == sum(counts)
-        for _, disk in lost:
-            shutil.rmtree(disk.rename(Path(self.fleet.dir, "destroyed")))
-        for node, disk in lost:
-            self.wait_for_disk(node, disk, "missing")
-        return lost
-
-    def replace_disks(self, lost, *options):
-        for node, disk in lost:
-            spare = mount(self.fleet, os.urandom(4).hex())
-            command = ("disk", "replace", node, disk, "--with", spare, SHARED_DEVICE, *options)
-            # The command is refused while another node is still rebuilding its shards.
-            wait("the replacement", lambda command=command: self.fleet.run(*command))
 
 
 def assert_readable(account, bodies):
@@ -199,7 +127,8 @@ def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_repl
     stored = fill(objects)
     fleet.write_blueprint("dev-coded", CODED)
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev-coded")
-    fleet.run("cell", "close", account.other_cell())
+    spare = account.other_cell()
+    fleet.run("cell", "close", spare)
     fleet.run("cell", "drain", account.cell(), *WAIT)
     assert account.cell() == "c3"
     Cell(fleet, "c3").wait_for_shards_only(stored)
@@ -210,4 +139,11 @@ def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_repl
     fleet.run("node", "replace", "c3-2", *WAIT)
     assert damaged(fleet) == []
     fleet.run("node", "kill", "c3-3")
+    objects.check()
+
+    # The chunks of c3 are twice as large as those of the other cells.
+    objects.put("plain/larger-chunks", data("larger", 2 * MIB))
+    fleet.run("cell", "open", spare)
+    fleet.run("node", "start", "c3-3")
+    fleet.run("account", "move", account.id, "--to", spare, *WAIT)
     objects.check()

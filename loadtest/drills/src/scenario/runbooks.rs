@@ -134,10 +134,11 @@ async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
     anyhow::bail!("there are more versions")
 }
 
-/// The kinds of the most severe problems.
+/// The kinds of the most severe problems. Failing requests are a symptom of many incidents, and not their cause.
 fn worst(health: &Health) -> BTreeSet<&'static str> {
-    let problems = health.problems.iter().filter(|problem| Some(problem.severity) == health.worst());
-    problems.map(|problem| problem.kind.name()).collect()
+    let causes = || health.problems.iter().filter(|problem| problem.kind != Kind::RequestsFail);
+    let worst = causes().map(|problem| problem.severity).max();
+    causes().filter(|problem| Some(problem.severity) == worst).map(|problem| problem.kind.name()).collect()
 }
 
 struct Scene<'a> {
