@@ -17,7 +17,7 @@ def test_accounts_are_placed_in_both_cells(fleet, account):
     second.bucket("second")
 
 
-@pytest.mark.load
+@pytest.mark.alone
 @pytest.mark.unstarted
 def test_new_cell_is_stamped_and_certified_before_accounts_are_refused(fleet):
     fleet.up(MODEST_BLUEPRINT, "--floor", 100, certified=True)

@@ -9,8 +9,6 @@ from support.certification import MODEST_BLUEPRINT, begin_certification
 from support.fleet import blueprint, set_table_keys, wait
 from support.processes import processes
 
-pytestmark = pytest.mark.load
-
 # Has the delays of a production cell, which certification must not wait for.
 CODED_BLUEPRINT = MODEST_BLUEPRINT | {
     "base": "dev-coded",
@@ -82,6 +80,7 @@ def assert_only_a_matching_certificate_verifies(fleet, valid, public_key):
         assert refused.returncode != 0 and reason in refused.stdout + refused.stderr
 
 
+@pytest.mark.alone
 @blueprint(**MODEST_BLUEPRINT)
 def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet, scratch):
     # An object that a killed run has left must not prevent certification.
@@ -112,6 +111,7 @@ def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet,
     fleet.loadtest("diff", valid, valid)
 
 
+@pytest.mark.alone
 @blueprint(**CODED_BLUEPRINT)
 def test_the_certificate_of_a_coded_cell_has_its_read_rate_with_an_az_down(fleet, scratch):
     certificate = certify(fleet, scratch)
@@ -123,6 +123,7 @@ def test_the_certificate_of_a_coded_cell_has_its_read_rate_with_an_az_down(fleet
     assert "coded data read at" in (scratch / "report.html").read_text()
 
 
+@pytest.mark.load
 @pytest.mark.unstarted
 def test_cell_that_drops_chunks_fails_certification(fleet, scratch):
     """Detecting the other defects depends on speed. docs/concepts/certification.md has their commands."""
