@@ -10,6 +10,7 @@ from pathlib import Path
 
 from support.cell_endpoints import account_in_c1, assert_value, processes
 from support.fleet import wait
+from support.processes import start_s3_server
 
 
 def test_a_node_survives_a_broken_endpoint_and_withdraws_it_before_stopping(fleet):
@@ -28,14 +29,14 @@ def test_a_node_survives_a_broken_endpoint_and_withdraws_it_before_stopping(flee
 
     fleet.run("node", "kill", "c1-1")
     side_file.write_text("[endpoint]\nlisen = 1\n")
-    fleet.run("node", "start", "c1-1")
+    start_s3_server(fleet, "c1-1")
     assert "lisen" in status()["problem"] and not status()["ready"]
 
     fleet.run("node", "kill", "c1-1")
     side_file.write_text(f'[endpoint]\nlisten = "{addresses["endpoint"]}"\ndrain_seconds = 30\n')
     host, port = addresses["endpoint"].split(":")
     with socket.create_server((host, int(port))):
-        fleet.run("node", "start", "c1-1")
+        start_s3_server(fleet, "c1-1")
         assert "cannot listen" in status()["problem"]
     wait("the endpoint to be ready", lambda: status()["ready"])
     assert (status()["http"], status()["problem"]) == (addresses["endpoint"], None)

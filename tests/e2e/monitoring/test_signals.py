@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from support.fleet import DEADLINE_SECONDS, wait
+from support.processes import start_s3_server
 from support.signals import problems
 
 
@@ -157,7 +158,7 @@ def test_a_router_with_an_empty_fleet_id_follows_nobody_until_the_id_is_written(
     bodies = account.fill("files", 1, size=1000)
     fleet.run("node", "stop", "router-1")
     file.write_text("")
-    fleet.run("node", "start", "router-1")
+    start_s3_server(fleet, "router-1")
     account.assert_holds("files", bodies)
     wait("health to miss the router", lambda: "router-down" in problems(fleet) or file.read_text())
     assert file.read_text() == "", "the router has joined the first fleet that answered"

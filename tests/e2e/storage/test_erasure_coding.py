@@ -145,5 +145,6 @@ def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_repl
     objects.put("plain/larger-chunks", data("larger", 2 * MIB))
     fleet.run("cell", "open", spare)
     fleet.run("node", "start", "c3-3")
+    wait("a move to be possible", lambda: fleet.run("account", "move", account.id, "--to", spare, "--dry-run"))
     fleet.run("account", "move", account.id, "--to", spare, *WAIT)
     objects.check()

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import socket
 import ssl
 import tomllib
 from contextlib import closing
@@ -85,6 +86,18 @@ def processes(fleet, **attributes):
 def wait_until_ready(servers):
     for server in servers:
         wait(f"{server.name} to be ready", server.is_ready)
+
+
+def start_s3_server(fleet, name):
+    """Starts a node or a router, and waits until it accepts connections. `node start` does not wait for that."""
+    fleet.run("node", "start", name)
+    port = int(fleet.addresses(name)["s3"].rpartition(":")[2])
+
+    def is_listening():
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    wait(f"{name} to listen", is_listening)
 
 
 def wait_for_leader(nodes):

@@ -324,6 +324,7 @@ def traces_use_tls_headers_and_the_proxy(site):
     config.write_text(f"{before}\n[telemetry]\n{keys}{after}")
     fleet.run("node", "kill", router)
     fleet.run("node", "start", router)
+    wait("the router", lambda: site.account.s3.head_bucket(Bucket="data"))
     site.account.assert_holds("data", site.bodies)
     export = wait("an export", lambda: exports)[0]
     assert (export.path, export.headers["authorization"], export.headers["x-scope-orgid"]) == (
