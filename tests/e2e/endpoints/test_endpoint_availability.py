@@ -4,6 +4,7 @@ import os
 import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from support.cell_endpoints import Node
 from support.errors import DENIED, outcome
@@ -106,6 +107,9 @@ def test_an_endpoint_serves_its_accounts_without_routers_and_control_plane(fleet
     identities = [user, assume(near.sts, arn)]
     running, restarted = (Node(fleet, near.cell(), number) for number in (1, 2))
     restarted.wait_until_serving(far)
+    table = Path(fleet.data, "router-1", "routing.table")
+    far_key = keys_of(far)["AccessKeyId"].encode()
+    wait("the router to save its table", lambda: table.exists() and far_key in table.read_bytes())
     fleet.run("node", "kill", "router-1")
     fleet.control_plane("kill")
     use_every_service(running, near, identities, arn)
