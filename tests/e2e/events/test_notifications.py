@@ -143,7 +143,8 @@ def check_event_types(account, queue):
     first = has(s3.put_object(**at, Body=b"1"), "ObjectCreated:Put")["VersionId"]
     assert has(error(s3.put_object, **at, IfNoneMatch="*")) == "PreconditionFailed"
     form = s3.generate_presigned_post(BUCKET, "k")
-    has(urllib3.request("POST", form["url"], fields=form["fields"] | {"file": ("k", b"2")}), "ObjectCreated:Post")
+    fields = form["fields"] | {"file": ("k", b"2")}
+    has(urllib3.request("POST", form["url"], fields=fields, timeout=120), "ObjectCreated:Post")
     has(s3.copy_object(**at, CopySource=at | {"VersionId": first}), "ObjectCreated:Copy")
     done, aborted = (at | {"UploadId": s3.create_multipart_upload(**at)["UploadId"]} for _ in range(2))
     has(s3.upload_part_copy(**aborted, PartNumber=1, CopySource=at), "MultipartUpload:PartCopied")

@@ -301,7 +301,8 @@ def vault_uses_the_proxy(site):
 
     def post(path, **body):
         headers = {"X-Vault-Token": "root"}
-        return urllib3.request("POST", f"http://127.0.0.1:{port}/v1/{path}", json=body, headers=headers).status
+        url = f"http://127.0.0.1:{port}/v1/{path}"
+        return urllib3.request("POST", url, json=body, headers=headers, timeout=120).status
 
     wait("Vault", lambda: listens(f"127.0.0.1:{port}") and post("sys/mounts/transit", type="transit") == 204)
     assert post("transit/keys/root") == 200
