@@ -90,6 +90,20 @@ impl<'b> Archive<'b> {
         Ok(self.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.kind != Kind::File)))
     }
 
+    /// Compares the files with a listing of their objects, without reading them.
+    fn has_all_files(&self) -> Result<bool> {
+        let name = &self.head.name;
+        let expected = self.files()?.map(|file| file.map(|file| (name.key(&file.path), file.etag)));
+        let mut expected = expected.collect::<Result<BTreeMap<_, _>>>()?;
+        for object in self.bucket.listing(&name.prefix()).items() {
+            let object = object?;
+            if expected.remove(&object.key).is_some_and(|etag| !may_be_same(&object.e_tag, &etag)) {
+                return Ok(false);
+            }
+        }
+        Ok(expected.is_empty())
+    }
+
     /// Downloads every file and checks its hash. Returns the totals of the intact files.
     pub fn verify(&self) -> Result<Totals> {
         let (monitor, mut totals) = (&self.bucket.monitor, Totals::default());
@@ -178,16 +192,18 @@ impl<'b> Archive<'b> {
 
 /// The URLs and headers of the archives whose names start with `prefix`, oldest first. Does not search inside the archives that it finds.
 ///
-/// The flag is set if the archive's first file is missing or was replaced.
+/// The flag is set if a file is missing or was replaced, or the list of files is damaged.
 pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>> {
     let (mut names, mut found) = (BTreeSet::new(), Vec::new());
     search(bucket, prefix, &mut names)?;
     let inspect = |name: Name| -> Result<_> {
-        let Some(Head { header, .. }) = Head::find(bucket, &name)? else { return Ok(None) };
-        let is_damaged = match header.summary.as_ref().and_then(|summary| summary.first_file.as_ref()) {
-            Some((key, etag)) => !bucket.etag(&(name.prefix() + key))?.is_some_and(|found| may_be_same(&found, etag)),
-            None => false,
-        };
+        let Some(head) = Head::find(bucket, &name)? else { return Ok(None) };
+        let header = head.header.clone();
+        let is_damaged = header.summary.is_some()
+            && match Archive::load(bucket, head).and_then(|archive| archive.has_all_files()) {
+                Err(Error::Manifest(_)) => true,
+                other => !other?,
+            };
         Ok(Some((header, is_damaged)))
     };
     let read = |name: String| Ok((bucket.url(&name), inspect(Name(name))));

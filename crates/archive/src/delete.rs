@@ -66,7 +66,7 @@ fn remove_listed(archive: &Archive<'_>) -> Result<String> {
     archive.entries()?.try_for_each(|entry| entry.map(drop))?;
     archive.bucket.monitor.total.add(archive.summary.totals.bytes);
 
-    // `list` recognises an interrupted deletion by the first file, so no other may be deleted before it.
+    // Released builds recognise an interrupted deletion by the first file, so no other may be deleted before it.
     let mut files = archive.files()?;
     files.by_ref().take(1).try_for_each(|first| remove_files(archive, &[first?]))?;
     in_order(batches(files, |_| 0), |batch| remove_files(archive, &batch), Ok)?;

@@ -42,6 +42,16 @@ def test_archives_leave_other_files_and_objects_alone(account):
         check(tenant)
 
 
+def test_archive_that_lacks_its_last_file_is_listed_as_damaged(account):
+    tenant = Tenant(account, "gaps")
+    tenant.write("tree", {"a": b"a", "b": b"b"})
+    tenant.json("archive create tree s3://gaps/1")
+    account.s3.put_object(Bucket="gaps", Key="1/c", Body=b"b")
+    assert tenant.states("s3://gaps/") == {"1": "complete"}
+    account.s3.delete_object(Bucket="gaps", Key="1/b")
+    assert tenant.states("s3://gaps/") == {"1": "damaged"}
+
+
 def failed_deletion(tenant):
     tenant.write("half", {"a": b"a", "b": b"b"})
     tenant.json("archive create half s3://mixed/half/1")
