@@ -99,14 +99,14 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
     for host in &all {
         let Next::Turn(to) = fleet.next(host) else { continue };
         let stops = to.is_out() && !host.record.turn.is_out();
-        if stops && let Some(cell) = cell_needing_shards(cx, host, &cells).await {
+        if stops && let Some(cell) = cell_needing_data(cx, host, &cells).await {
             needed.push((host.name.clone(), cell));
         } else if !stops || peers_are_ready(cx, host, &all).await {
             turn = Some((host, to));
             break;
         }
     }
-    *hosts.needed_for_shards.lock() = needed;
+    *hosts.needed_for_data.lock() = needed;
     if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
         tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
@@ -136,15 +136,14 @@ fn peers(host: &Seen, all: &[Seen]) -> Vec<SocketAddr> {
     peers
 }
 
-/// A coded cell that may be unreadable without the host's AZ. All hosts of one AZ can be drained at the same time.
-async fn cell_needing_shards(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) -> Option<CellId> {
+/// A cell whose other AZs lack data. All hosts of one AZ can be drained at the same time.
+async fn cell_needing_data(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) -> Option<CellId> {
     for (id, cell) in cells {
         if !host.record.running().any(|node| node.cell == *id && is_ready(host, &node.name())) {
             continue;
         }
         let scheme = match cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()) {
-            Ok(None) => continue,
-            Ok(Some(erasure)) => Some(erasure.scheme),
+            Ok(erasure) => erasure.map(|erasure| erasure.scheme),
             Err(error) => {
                 tracing::warn!(cell = %id, %error, "cannot read the blueprint; asking the nodes for the scheme");
                 None
@@ -153,7 +152,7 @@ async fn cell_needing_shards(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]
         match copies(&cx.cells, id, &cell.nodes).await {
             Ok(all) if can_spare_az(scheme, &host.record.az, &all) => continue,
             Ok(_) => {}
-            Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether shards are missing"),
+            Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether data is missing"),
         }
         return Some(id.clone());
     }
@@ -201,15 +200,13 @@ mod tests {
         let (world, mut host) = (World::start().await, serving().0.remove(0));
         let id: CellId = "c1".parse().expect("a label");
         let mut cells = [(id.clone(), world.record("c1"))];
-        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, None, "the cell is replicated");
-
         let coded = built_in("dev-coded").expect("built in");
         std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
         cells[0].1.blueprint = "dev-coded".into();
         cells[0].1.blueprint_hash = Blueprint::parse(coded).expect("valid").hash();
-        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, Some(id));
+        assert_eq!(cell_needing_data(&world.cx, &host, &cells).await, Some(id));
         host.report = None;
-        assert_eq!(cell_needing_shards(&world.cx, &host, &cells).await, None, "the node is already down");
+        assert_eq!(cell_needing_data(&world.cx, &host, &cells).await, None, "the node is already down");
     }
 
     #[test]

@@ -21,9 +21,9 @@ pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>
         let waits = match fleet.next(host) {
             Next::Waits(what) => Some(format!("waiting for {what}")),
             Next::Turn(_) => {
-                let needed = hosts.needed_for_shards.lock();
+                let needed = hosts.needed_for_data.lock();
                 let found = needed.iter().find(|(name, _)| *name == host.name);
-                found.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to have enough shards"))
+                found.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to repair their missing data"))
             }
             Next::Nothing => None,
         };

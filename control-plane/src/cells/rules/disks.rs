@@ -1,4 +1,4 @@
-//! Decides whether a node may give up a disk without losing the last copy of a chunk, and whether a coded cell
+//! Decides whether a node may give up a disk without losing the last copy of a chunk, and whether a cell
 //! can spare an AZ. Pure.
 
 use super::margin::{Gap, is_decodable};
@@ -45,9 +45,12 @@ pub fn is_within_margin(scheme: Scheme, all: &[Copies]) -> bool {
         && is_decodable(scheme, all.iter().map(|node| (&node.az, node.gap())))
 }
 
-/// Whether coded chunks stay readable while the nodes of an AZ are stopped. If the caller does not know the scheme,
-/// the one that the nodes report applies.
+/// Whether the other AZs have finished their repairs, and coded chunks stay readable without this one. If the caller
+/// does not know the scheme, the one that the nodes report applies.
 pub fn can_spare_az(scheme: Option<Scheme>, az: &Az, all: &[Copies]) -> bool {
+    if all.iter().any(|node| node.az != *az && node.gap() == Gap::All) {
+        return false;
+    }
     let Some(scheme) = scheme.or_else(|| all.iter().find_map(|node| node.scheme)) else { return true };
     is_decodable(scheme, all.iter().map(|node| (&node.az, if node.az == *az { Gap::All } else { node.gap() })))
 }
@@ -114,8 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn without_a_blueprint_only_a_cell_that_reports_coding_delays_a_host() {
-        let mut all = short_of([Some(0), None, Some(0)]);
+    fn an_az_is_not_stopped_while_another_is_repairing() {
+        let mut all = short_of([Some(0); 3]);
+        for missing in [None, Some(1)] {
+            all[1].missing = missing;
+            assert!(!can_spare_az(None, &all[0].az, &all));
+            assert!(can_spare_az(None, &all[1].az, &all));
+        }
+    }
+
+    #[test]
+    fn without_a_blueprint_the_reported_scheme_applies() {
+        let mut all = short_of([Some(0), Some(2), Some(0)]);
         assert!(can_spare_az(None, &all[0].az, &all));
         all[2].scheme = Some(Scheme::FivePlusFour);
         assert!(!can_spare_az(None, &all[0].az, &all));

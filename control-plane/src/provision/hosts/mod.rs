@@ -69,8 +69,8 @@ pub struct Hosts {
     directory: Directory,
     blueprints: Blueprints,
     pub reports: Reports<HostName, Report>,
-    /// The hosts whose turn is delayed because a coded cell needs their shards, as of the last check.
-    pub needed_for_shards: Mutex<Vec<(HostName, CellId)>>,
+    /// The hosts whose turn is delayed because a cell needs their data, as of the last check.
+    pub needed_for_data: Mutex<Vec<(HostName, CellId)>>,
     /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that need attention.
@@ -93,7 +93,7 @@ impl Hosts {
             directory,
             blueprints,
             reports: Reports::new(SILENT_AFTER, clock.clone()),
-            needed_for_shards: Mutex::default(),
+            needed_for_data: Mutex::default(),
             unrestricted_routers: Mutex::default(),
             clock,
         }
