@@ -34,7 +34,7 @@ fn copies_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
     [
         id,
         one.chunks.to_string(),
-        one.missing.to_string(),
+        if one.missing == 0 && one.redundancy.is_some() { "counting".into() } else { one.missing.to_string() },
         one.corrupt.to_string(),
         one.repair_backlog.to_string(),
         one.repaired_copies.to_string(),
