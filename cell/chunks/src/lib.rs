@@ -8,6 +8,7 @@
 //!        └─► Remote (other nodes)
 //! ```
 
+mod alternatives;
 pub mod compact;
 mod contents;
 pub mod disk;

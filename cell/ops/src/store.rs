@@ -251,7 +251,20 @@ async fn read_slice(
     let get = |stored| cell.chunks.get_parts(chunk_id(*blob, chunk.index), stored, cell.chunk_deadline());
     let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
     let stored = get(chunk.stored_range(range)).await?;
-    BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored).map_err(|error| altered(*blob, *chunk, error))
+    let decrypt = |stored| BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored);
+    let error = match decrypt(stored) {
+        Ok(plain) => return Ok(plain),
+        Err(error) => altered(*blob, *chunk, error),
+    };
+
+    let mut others =
+        cell.chunks.alternatives(chunk_id(*blob, chunk.index), chunk.stored_range(range), cell.chunk_deadline());
+    while let Some(stored) = others.next().await {
+        if let Ok(plain) = decrypt(vec![stored]) {
+            return Ok(plain);
+        }
+    }
+    Err(error)
 }
 
 /// The `len` plain bytes of an inline body.
@@ -260,7 +273,7 @@ pub(super) fn decrypt_inline(key: &DataKey, blob: BlobId, len: u64, stored: Byte
     key.cipher(blob).decrypt(chunk, &(0..chunk.len), stored).map_err(|error| altered(blob, chunk, error))
 }
 
-/// The CRCs were right, so bytes that do not decrypt are no fault of a disk: somebody has changed them, or the index.
+/// The CRCs were right, so the cause is faulty memory, a collision, or tampering with the bytes or the index.
 fn altered(blob: BlobId, chunk: ChunkPlace, error: NotAuthentic) -> OpError {
     let chunk = chunk_id(blob, chunk.index);
     metrics::counter!("bulkhead_decryption_failures_total").increment(1);

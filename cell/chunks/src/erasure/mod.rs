@@ -16,7 +16,7 @@ pub(crate) use cache::Reconstructions;
 pub use codec::{DecodeError, decode, encode, encode_verified, shard_len};
 pub(crate) use codec::{Stripe, is_wrong_shard, join};
 pub(crate) use read::get;
-pub(crate) use reconstruct::reconstruct;
+pub(crate) use reconstruct::{reconstruct, reconstruct_without};
 pub use write::CodeError;
 
 use crate::ChunkId;

@@ -59,6 +59,20 @@ pub(super) async fn reconstruct_parts(
     }
 }
 
+/// Decodes a chunk without the shard `suspect`. Returns `None` if the others are too few or inconsistent.
+pub(crate) async fn reconstruct_without(
+    shared: &Shared,
+    stripe: Stripe,
+    suspect: usize,
+    deadline: Instant,
+) -> Option<Bytes> {
+    let _memory = shared.reconstructions.admit(stripe).await;
+    let mut waiting = sources(shared, stripe, &[]);
+    waiting.retain(|source| source.number != suspect);
+    let pieces = Search::new(shared, stripe, waiting, Class::Foreground, deadline).run().await.ok()?;
+    Some(join(&shared.env.tasks.blocking(move || stripe.assemble(&pieces)).await.ok()?.ok()?))
+}
+
 /// The sources, the best first. Decoding a local shard is cheaper than fetching a data shard.
 fn sources(shared: &Shared, stripe: Stripe, avoid: &[usize]) -> VecDeque<Source> {
     let Some(topology) = shared.topology.load_full() else { return VecDeque::new() };
