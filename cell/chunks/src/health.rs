@@ -10,6 +10,9 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
+/// The reason that marks a disk as offline rather than failed.
+pub const OFFLINE: &str = "an operator took it offline";
+
 /// Health of the disk.
 ///
 /// ```text

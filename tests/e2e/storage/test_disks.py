@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.fleet import blueprint, one_cell, wait
 from support.signals import metrics
-from support.storage import SHARED_DEVICE, mount
+from support.storage import SHARED_DEVICE, mount, records
 
 small_extents = blueprint(extent_bytes=16 << 20)
 
@@ -159,4 +159,25 @@ def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     assert disks(fleet, nodes[0])[mounts / f"{nodes[0]}a"]["chunks"]
     wait("the return", lambda: all(set(states(fleet, node).values()) == {"healthy"} for node in nodes))
     wait_for_copies(fleet, cell, len(bodies))
+    account.assert_holds("data", bodies)
+
+
+@one_cell
+@small_extents
+def test_replaced_disk_is_read_if_the_other_copies_turn_out_to_be_damaged(fleet, account):
+    old, new = mount(fleet, "old"), mount(fleet, "new")
+    fleet.run("disk", "add", "c1-1", old, SHARED_DEVICE)
+    account.bucket("data")
+    bodies = account.fill("data", 20, 50_000)
+    wait_for_copies(fleet, "c1", len(bodies))
+    on_old = {record.blob for record in records(fleet, account) if old in record.extent.resolve().parents}
+    assert on_old
+    for record in records(fleet, account):
+        if record.blob in on_old and old not in record.extent.resolve().parents:
+            record.corrupt()
+
+    # Without --lost, the command would be refused if the repair found the damage first.
+    fleet.run("disk", "replace", "c1-1", old, "--with", new, SHARED_DEVICE, "--lost")
+    wait_for_copies(fleet, "c1-1", len(bodies))
+    shutil.rmtree(old)
     account.assert_holds("data", bodies)

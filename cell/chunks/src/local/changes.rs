@@ -1,7 +1,11 @@
 //! Adds, takes out and replaces disks while the node runs. None of these calls deletes a chunk from a disk.
 
 use super::{DiskSet, LocalStore, monitor};
-use crate::{DiskChangeError, DiskStore, OpenError, disk::Disk as _, health::Outage};
+use crate::{
+    DiskChangeError, DiskStore, OpenError,
+    disk::Disk as _,
+    health::{OFFLINE, Outage},
+};
 use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK, FREED_AT_ONCE_MAX};
 use std::{
     io,
@@ -16,7 +20,9 @@ impl LocalStore {
     /// # Errors
     /// After [`DiskChangeError::Busy`] the disk stays listed, and enters service when it responds.
     pub async fn add_disk(&self, path: &Path) -> Result<(), DiskChangeError> {
-        let disk = self.set.enter(&self.resolve(path)?, true, None)?;
+        let path = self.resolve(path)?;
+        self.close_leaving_disks(|disk| disk.path() == path).await;
+        let disk = self.set.enter(&path, true, None)?;
         let opened = monitor::start(&disk, true).await.map_err(|_| DiskChangeError::Busy)?;
         Ok(opened.inspect_err(|_| self.set.remove(&disk))?)
     }
@@ -73,11 +79,23 @@ impl LocalStore {
     async fn forget_disk(&self, old: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
         self.set.retire(old);
         self.set.remove(old);
-        old.close_or_log().await;
+        if old.outage() == Some(Outage::Failed(OFFLINE.into())) {
+            self.set.leaving.lock().push(Arc::clone(old));
+        } else {
+            old.close_or_log().await;
+        }
         let Some(links) = self.set.links.clone() else { return Ok(()) };
         let path = old.path().to_owned();
         let forgotten = old.tasks.blocking(move || links.forget(&path)).await.map_err(io::Error::other).flatten();
         Ok(forgotten.map_err(|source| OpenError::Io { what: "removing the links to the old disk", source })?)
+    }
+
+    /// Closes disks that were kept readable after their replacement or removal.
+    pub async fn close_leaving_disks(&self, is_unneeded: impl Fn(&DiskStore) -> bool) {
+        let unneeded: Vec<_> = self.set.leaving.lock().extract_if(.., |disk| is_unneeded(disk)).collect();
+        for disk in unneeded {
+            disk.close_or_log().await;
+        }
     }
 
     /// Treats a disk as failed until it is replaced or the node restarts.

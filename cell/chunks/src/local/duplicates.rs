@@ -21,6 +21,9 @@ impl DiskSet {
             }
             holders.push(Arc::clone(disk));
         }
+        if holders.is_empty() {
+            holders.extend(self.leaving.lock().iter().find(|disk| disk.parts.index.get(id).is_some()).cloned());
+        }
         holders.sort_by_cached_key(|disk| (!disk.is_in_service(), disk.is_stalled()));
         Ok(holders)
     }

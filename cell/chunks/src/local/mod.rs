@@ -30,6 +30,7 @@ use bulkhead_model::NodeId;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeSet,
     ops::Range,
     sync::{
         Arc,
@@ -80,6 +81,10 @@ pub(crate) struct DiskSet {
     links: Option<Arc<Links>>,
     /// Never empty once the store is open. The first disk also holds the node's index.
     disks: ArcSwap<Vec<Arc<DiskStore>>>,
+    /// Working disks that were replaced or removed. They are read until the node has rebuilt their chunks.
+    leaving: Mutex<Vec<Arc<DiskStore>>>,
+    /// Whole chunks whose copy or shard was damaged earlier, and has not been verified since.
+    suspects: Mutex<BTreeSet<ChunkId>>,
     /// Held to change `disks`, and to decide which disk gets or keeps a chunk.
     deciding: Mutex<()>,
     losses: AtomicU64,
@@ -116,9 +121,15 @@ impl LocalStore {
         self.set.disks.load().iter().flat_map(|disk| disk.parts.index.list_corrupt(max)).take(max).collect()
     }
 
-    /// Whether the copy or a shard of a chunk is among the [damaged](Self::damaged) ones.
+    /// Whether the copy or a shard of a chunk is among the [damaged](Self::damaged) ones or the suspects.
     pub fn is_damaged(&self, chunk: ChunkId) -> bool {
         self.set.disks.load().iter().any(|disk| disk.parts.index.is_corrupt(chunk))
+            || self.set.suspects.lock().contains(&chunk)
+    }
+
+    /// Sets the copies and shards that count as damaged even if their disks list them as intact, as after a restart.
+    pub fn set_suspects(&self, ids: &BTreeSet<ChunkId>) {
+        *self.set.suspects.lock() = ids.iter().map(|id| id.whole()).collect();
     }
 
     /// Increases whenever the node has to look for missing chunks, usually because a disk left or entered service.
@@ -226,6 +237,7 @@ impl LocalStore {
     /// Writes what is queued, seals the open extents, and ends the writers. Does not wait for a disk that hangs.
     pub async fn shutdown(&self) {
         self.set.is_stopping.store(true, SeqCst);
+        self.close_leaving_disks(|_| true).await;
         futures::future::join_all(self.disks().iter().map(|disk| monitor::stop(disk))).await;
     }
 }

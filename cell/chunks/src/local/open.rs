@@ -137,6 +137,8 @@ impl DiskSet {
             objective: DEFAULT_LATENCY_OBJECTIVE.into(),
             links,
             disks: Default::default(),
+            leaving: Default::default(),
+            suspects: Default::default(),
             deciding: Default::default(),
             losses: 0.into(),
             shard_reserve: 0.into(),

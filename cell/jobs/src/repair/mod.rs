@@ -53,6 +53,9 @@ impl Job for Repair {
             tracing::error!(%error, "cannot update the saved list of damaged chunks");
         }
 
+        let is_complete = self.cx.figures.missing_copies(&self.cx.chunks) == Some(0);
+        self.cx.chunks.local().close_leaving_disks(|_| is_complete).await;
+
         let waiting = self.cx.chunks.repairs().list();
         if waiting.is_empty() || self.cx.chunks.topology().is_none() {
             self.cx.figures.without_source(0);
@@ -89,7 +92,7 @@ impl Job for Repair {
 impl Repair {
     /// Damaged copies are remembered across restarts in `damage_file`.
     pub fn new(cx: Context, damage_file: Option<PathBuf>) -> Self {
-        Self { cx, damage: damage_file.map(SavedDamage::new) }
+        Self { damage: damage_file.map(|path| SavedDamage::load(path, &cx.chunks)), cx }
     }
 
     /// Returns the missing copies whose chunks are referenced. Removes those that nobody needs from the queue.

@@ -6,27 +6,40 @@
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, Health};
 use bulkhead_cell_limits::{DAMAGE_RECHECKS_PER_ROUND, DAMAGE_SAVED_MAX, REPAIR_TIMEOUT};
 use bulkhead_service::{Env, durable};
-use std::{collections::BTreeSet, fs, io, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 pub(super) struct SavedDamage {
     path: PathBuf,
-    /// The contents of the file, once it has been read.
-    saved: Option<BTreeSet<ChunkId>>,
+    /// The contents of the file.
+    saved: BTreeSet<ChunkId>,
+}
+
+fn read(path: &Path) -> io::Result<BTreeSet<ChunkId>> {
+    let ids: Vec<(u128, u32)> = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        bytes => serde_json::from_slice(&bytes?)?,
+    };
+    Ok(ids.into_iter().map(|(blob, index)| ChunkId { blob, index }).collect())
 }
 
 impl SavedDamage {
-    pub fn new(path: PathBuf) -> Self {
-        Self { path, saved: None }
+    /// Must be called before the node serves requests, so that no new object shares the damaged chunks.
+    pub fn load(path: PathBuf, chunks: &ChunkStore) -> Self {
+        let saved = read(&path).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the saved list of damaged chunks; the next scrub will find them");
+            BTreeSet::new()
+        });
+        chunks.local().set_suspects(&saved);
+        Self { path, saved }
     }
 
     /// Saves new damage, and verifies some of the saved records that the disks list as intact.
     pub async fn update(&mut self, chunks: &ChunkStore, env: &Env) -> io::Result<()> {
-        if self.saved.is_none() {
-            // A file that cannot be read is reported once, and replaced when there is new damage.
-            self.saved = Some(BTreeSet::new());
-            self.saved = Some(self.load(env).await?);
-        }
-        let mut ids = self.saved.clone().unwrap_or_default();
+        let mut ids = self.saved.clone();
         let local = chunks.local();
 
         let deadline = env.clock.now() + REPAIR_TIMEOUT;
@@ -48,16 +61,8 @@ impl SavedDamage {
                 ids.insert(id);
             }
         }
-        if self.saved.as_ref() == Some(&ids) { Ok(()) } else { self.save(ids, env).await }
-    }
-
-    async fn load(&self, env: &Env) -> io::Result<BTreeSet<ChunkId>> {
-        let path = self.path.clone();
-        let ids: Vec<(u128, u32)> = match env.tasks.blocking(move || fs::read(path)).await.map_err(io::Error::other)? {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            bytes => serde_json::from_slice(&bytes?)?,
-        };
-        Ok(ids.into_iter().map(|(blob, index)| ChunkId { blob, index }).collect())
+        local.set_suspects(&ids);
+        if self.saved == ids { Ok(()) } else { self.save(ids, env).await }
     }
 
     async fn save(&mut self, ids: BTreeSet<ChunkId>, env: &Env) -> io::Result<()> {
@@ -65,7 +70,7 @@ impl SavedDamage {
         let path = self.path.clone();
         let write = move || durable::replace(&path, durable::ORDINARY, &bytes);
         env.tasks.blocking(write).await.map_err(io::Error::other)??;
-        self.saved = Some(ids);
+        self.saved = ids;
         Ok(())
     }
 }
