@@ -86,7 +86,7 @@ async fn check_skipped_chunks(chain: &Chain, link: &Link) -> Result<(), BackupEr
             Ok(_) => {
                 return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
             }
-            // It was freed, or a node is down. A full backup could not add it now, and the next backup asks again.
+            // The chunk was freed or its node is down, so a full backup would lack it too. The next backup checks again.
             Err(error) => tracing::debug!(%error, "cannot read a chunk that the previous backup lacks"),
         }
     }
@@ -153,8 +153,13 @@ impl<'w> Writer<'w> {
     /// Runs until the backup has caught up with the account, or has fallen too far behind the change feed.
     async fn run(&mut self) -> Result<BackupPoint, BackupError> {
         let (link, clock, mut failures) = (self.source.link, &self.archive.env.clock, 0);
+        let started_at = clock.now();
+        let start_time = clock.wall();
         loop {
-            let (at, since, packs) = (clock.wall().max(self.source.account.at), clock.now(), self.summary.packs.len());
+            let since = clock.now();
+            // A jump of the wall clock must not date the backup in the future.
+            let at = clock.wall().min(start_time.plus(since - started_at)).max(self.source.account.at);
+            let packs = self.summary.packs.len();
             let mut backed = self.next_page().await?;
             let (proof, is_last, is_busy) = (backed.proof.take(), backed.exported.is_last, backed.exported.is_busy);
             match self.page(backed).await? {
