@@ -255,10 +255,15 @@ run "a_replaced_node_gives_its_id_to_nobody" {
     source = "./modules/cell"
   }
   variables {
-    added   = { "10" = "az-b" }
-    removed = ["2"]
+    added        = { "10" = "az-b" }
+    removed      = ["2"]
+    kept_volumes = { "2" = "az-b" }
   }
 
+  assert {
+    condition     = contains(keys(aws_ebs_volume.data), "2") && !contains(keys(aws_volume_attachment.data), "2")
+    error_message = "The volume of node 2 is detached and kept."
+  }
   assert {
     condition     = length(aws_instance.node) == 9 && !contains(keys(aws_instance.node), "2") && aws_instance.node["10"].availability_zone == "eu-west-1b"
     error_message = "Node 10 takes the place of node 2 in its AZ."

@@ -18,6 +18,7 @@ module "cell" {
   blueprint_hash           = var.blueprint_hash
   added                    = var.added
   removed                  = var.removed
+  kept_volumes             = var.kept_volumes
   network                  = var.fleet.network
   image                    = var.fleet.image
   build                    = var.fleet.build

@@ -31,6 +31,12 @@ variable "added" {
   default     = {}
 }
 
+variable "kept_volumes" {
+  description = "AZs of replaced nodes, by id, whose volumes are kept until their data has been rebuilt."
+  type        = map(string)
+  default     = {}
+}
+
 variable "removed" {
   description = "Ids of replaced nodes."
   type        = set(string)

@@ -83,7 +83,7 @@ resource "aws_network_interface" "node" {
 }
 
 resource "aws_ebs_volume" "data" {
-  for_each          = local.nodes
+  for_each          = merge(var.kept_volumes, local.nodes)
   availability_zone = var.network.subnets.cell[each.value].availability_zone
   type              = local.machine.volume.kind
   size              = local.machine.volume.bytes / 1073741824

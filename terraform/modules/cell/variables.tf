@@ -38,6 +38,12 @@ variable "added" {
   default     = {}
 }
 
+variable "kept_volumes" {
+  description = "AZs of replaced nodes, by id, whose volumes are kept until their data has been rebuilt."
+  type        = map(string)
+  default     = {}
+}
+
 variable "removed" {
   description = "Ids of replaced nodes. They must stay in this list as long as the cell exists."
   type        = set(string)
