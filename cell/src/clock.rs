@@ -23,11 +23,11 @@ pub fn agree(until_now: Option<Timestamp>, own: Timestamp, others: &[Timestamp])
     }
 }
 
-/// Whether a node that has no agreed time yet may trust the clocks it has seen: it is alone in its group, another clock agrees with its
+/// Whether a node that has no agreed time yet may trust the clocks it has seen: it is the only voter, another clock agrees with its
 /// own, or two others answered, so that the median counts. A node that knows of no group yet is about to join one. Pure.
-pub fn is_settled(own: Timestamp, others: &[Timestamp], members: usize) -> bool {
+pub fn is_settled(own: Timestamp, others: &[Timestamp], voters: usize) -> bool {
     let near = |other: &Timestamp| own.0.abs_diff(other.0) <= CLOCKS_AGREE.as_millis().try_into().unwrap_or(u64::MAX);
-    members == 1 || others.len() >= 2 || others.iter().any(near)
+    voters == 1 || others.len() >= 2 || others.iter().any(near)
 }
 
 /// Keeps this node's time equal to the cell's, until the node stops. Until it knows that time, no request is refused for its age.
@@ -40,7 +40,7 @@ pub async fn run(replica: Replica, env: Env) {
     // The nodes tell each other the time in their reports.
     while let Some(Ok(())) = stopping.run_until_cancelled(clocks.changed()).await {
         let (own, others) = (env.clock.machine(), clocks.borrow_and_update().clone());
-        if until_now.is_none() && !is_settled(own, &others, replica.status().members.len()) {
+        if until_now.is_none() && !is_settled(own, &others, replica.status().voters.len()) {
             if !others.is_empty() {
                 tracing::warn!(
                     ?own,

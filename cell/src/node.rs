@@ -9,7 +9,12 @@
 //! ```
 
 use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, redundancy, start_keys};
-use bulkhead_cell_admin::{Admin, disks::LabelDisks, moves::Moves, summary::Summaries};
+use bulkhead_cell_admin::{
+    Admin,
+    disks::{AdoptDisks, LabelDisks},
+    moves::Moves,
+    summary::Summaries,
+};
 use bulkhead_cell_admission::{
     Admission,
     poison::Poison,
@@ -20,7 +25,9 @@ use bulkhead_cell_chunks::{
     disk::Disk,
     peer::{self, PeerClient},
 };
-use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
+use bulkhead_cell_index::{
+    apply::Index, day::Days, encryption::stored_bytes, format::V15, index::IndexHandle, seal::CellKey,
+};
 use bulkhead_cell_jobs::{
     Context, Jobs, Runner, coding, figures::Figures, pace::Tenants, purge::Purges, start_room::StartRoom,
 };
@@ -228,6 +235,7 @@ async fn serve(
     let (file, cell) = (&config.file, services.admin.calls.clone());
     // Simulated disks are not directories.
     if cell.env.tasks.simulated().is_none() {
+        services.admin.jobs.start(AdoptDisks::new(services.admin.clone()));
         services.admin.jobs.start(LabelDisks::new(services.admin.clone()));
     }
     let public = Arc::clone(endpoint);
@@ -325,6 +333,8 @@ fn start_jobs(cell: &NodeContext, config: &Config, maintenance: Jobs, jobs: &Run
     coding::start(&maintenance.cx, config.file.node, cell.raw_budget, config.blueprint.capacity.bytes_per_second, jobs);
     bulkhead_cell_jobs::start_request_jobs(cell, (config.file.root_keys(), config.cell_key), maintenance.census, jobs);
     maintenance.start(jobs);
+    let voters = cell.index.replica().clone().maintain_voters(config.blueprint.voters() as usize, V15);
+    cell.env.tasks.spawn("voters", voters);
 }
 
 /// The jobs that maintain the node's data.

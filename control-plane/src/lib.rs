@@ -11,6 +11,7 @@ pub mod authority;
 pub mod bootstrap;
 pub mod buckets;
 pub mod cell_client;
+pub mod cell_recovery;
 pub mod cells;
 pub mod certification;
 pub mod config;

@@ -112,6 +112,8 @@ const _: () = assert!(WRITE_OFF_SCAN * 64 * 4 <= bulkhead_replica::limits::SMALL
 pub const WRITE_OFF_ACCOUNTS: usize = 50;
 /// Accounts that are named before a cell is written off.
 pub const AT_STAKE_SHOWN: usize = 20;
+/// The accounts of a recovered cell that are checked at the same time.
+pub const ACCOUNTS_CHECKED_AT_ONCE: usize = 32;
 /// Bucket names in one response about written-off accounts. The last account in it may bring more.
 pub const WRITTEN_OFF_BUCKETS_PER_ANSWER: usize = 10_000;
 /// Regions an account may name.

@@ -5,6 +5,7 @@ use crate::{
     bootstrap::{BootstrapError, BootstrapMode},
     buckets::controller::SettleClaims,
     cell_client::Cells,
+    cell_recovery::controller::FinishCellRecoveries,
     cells::controller::{CellKeeper, LeaveCertifications},
     certification::Certifier,
     config::Config,
@@ -332,6 +333,7 @@ fn start_jobs(
     replication::controller::start(cx);
     cx.control_cells(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
+    cx.control(FinishCellRecoveries(cx.clone()));
     if probe_seconds > 0 {
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));
     }

@@ -132,6 +132,7 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             endpoint,
             replication_revision,
             index_damage: None,
+            recovery: None,
             requests: Vec::new(),
         }
     };

@@ -32,13 +32,20 @@ pub(super) async fn put_document(
 ) -> Result<StatusCode, AdminError> {
     let (account, document): (_, AccountDocument) = (id(&account)?, json(&body)?);
     admin.needs_format(FORMAT_OF_DOCUMENTS)?;
-    let (limits, settings) = (limits(document.limits())?, settings(&admin, document.settings()));
-    let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
-    let new_key = new_key.map(|key| sealed(&admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
-    let (creates, record) = (state == AccountState::Creating, Account { display_name, email, epoch });
-    let whole = SetAccount { account, creates, record, limits, settings, new_key: new_key.transpose()?, deleted_keys };
-    admin.execute(Command::SetAccount(Box::new(whole))).await?;
+    admin.execute(Command::SetAccount(Box::new(desired_state(&admin, account, document)?))).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) fn desired_state(
+    admin: &Admin,
+    account: AccountId,
+    document: AccountDocument,
+) -> Result<SetAccount, AdminError> {
+    let (limits, settings) = (limits(document.limits())?, settings(admin, document.settings()));
+    let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
+    let new_key = new_key.map(|key| sealed(admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
+    let (creates, record) = (state == AccountState::Creating, Account { display_name, email, epoch });
+    Ok(SetAccount { account, creates, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
 }
 
 /// `PUT /admin/v1/accounts/{account}`

@@ -69,7 +69,7 @@ pub(super) async fn replica(State(admin): State<Admin>) -> Json<NodeReplica> {
 pub(super) fn missing_copies(admin: &Admin) -> Option<u64> {
     let topology = admin.chunks.topology()?;
     let has_slot = topology.members().any(|member| member.node == admin.chunks.node());
-    admin.figures.missing_copies(&admin.chunks).filter(|_| has_slot)
+    admin.figures.missing_copies(&admin.chunks).filter(|_| has_slot && !admin.disks.is_adopting())
 }
 
 /// `POST /admin/v1/claims/settle`

@@ -13,6 +13,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_cell_index::{
+    cell_recovery,
     command::{Command, Refusal},
     format, holdings, recovery,
 };
@@ -26,6 +27,7 @@ use bulkhead_model::{
     holdings::HoldingsSum,
     tombstone::Tombstone,
 };
+use bulkhead_replica::ReadError;
 use http::StatusCode;
 use serde::Deserialize;
 
@@ -46,12 +48,18 @@ pub(super) async fn put_notes(State(admin): State<Admin>, body: Bytes) -> Result
 /// The page of a list: what comes after this account or name.
 #[derive(Deserialize)]
 pub(super) struct After {
-    after: Option<String>,
+    pub after: Option<String>,
 }
 
 /// `GET /admin/v1/holdings`
 pub(super) async fn sum(State(admin): State<Admin>) -> Result<Json<HoldingsSum>, AdminError> {
-    Ok(Json(admin.query(|view| holdings::sum(view.reader())).await?))
+    let read = admin.query(|view| Ok((holdings::sum(view.reader())?, cell_recovery::latest(view.reader())?)));
+    let (sum, recovery) = read.await?;
+    // The directory would take over keys and buckets whose deletion the index has lost.
+    if recovery.is_some_and(|recovery| !recovery.is_finished) {
+        return Err(ReadError("the cell's recovery has not finished".into()).into());
+    }
+    Ok(Json(sum))
 }
 
 /// `GET /admin/v1/holdings/accounts`

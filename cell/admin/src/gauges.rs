@@ -61,7 +61,7 @@ pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
 fn usage(usage: &CellUsage, capacity: &Capacity) {
     gauge!("bulkhead_cell_buckets").set(usage.buckets as f64);
     for (dimension, used, max) in [
-        ("bytes", usage.bytes, capacity.bytes),
+        ("bytes", usage.occupied_bytes(), capacity.bytes),
         ("objects", usage.objects, capacity.objects),
         ("accounts", usage.accounts, capacity.accounts),
     ] {

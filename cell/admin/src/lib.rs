@@ -23,6 +23,7 @@ pub mod moves;
 mod probe;
 mod purge;
 mod quarantine;
+mod recovery;
 mod reserved;
 mod rewind;
 mod storage;
@@ -168,7 +169,7 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
     let gate = moves::tickets::Gate::new(&admin.identity.cell, token.clone(), admin.env.clock.clone());
     let transfers = admin.moves.clone().routes::<Admin>().route_layer(from_fn_with_state(admin.clone(), fleet::check));
     let health = health::routes(metrics, Arc::clone(&admin.waits));
-    Router::new()
+    recovery::routes()
         .route("/admin/v1/form", post(cell::form))
         .route("/admin/v1/status", get(cell::status))
         .route("/admin/v1/replica", get(cell::replica))

@@ -1,8 +1,12 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without asking other nodes.
 
-use super::{Admin, coding, disks::OFFLINE};
+use super::{Admin, coding};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskFigures, DiskStore, ExtentFigures, Outage, health::DiskState, latency::Latency};
+use bulkhead_cell_chunks::{
+    DiskFigures, DiskStore, ExtentFigures, Outage,
+    health::{DiskState, OFFLINE},
+    latency::Latency,
+};
 use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
 use bulkhead_cell_limits::EXTENTS_LISTED;
 use bulkhead_model::api::cell::{

@@ -71,6 +71,17 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
     // Without a revision, the control plane asks for the list and gets the error there.
     let replication_revision = revision.ok().and_then(Result::ok);
     let index_damage = admin.index.replica().damage();
+    let recovery = bulkhead_cell_index::cell_recovery::latest(admin.index.local().reader())?;
     let requests = admin.calls.outcomes.recent(admin.env.clock.wall());
-    Ok(Json(NodeSummary { status, load, storage, jobs, endpoint, replication_revision, index_damage, requests }))
+    Ok(Json(NodeSummary {
+        status,
+        load,
+        storage,
+        jobs,
+        endpoint,
+        replication_revision,
+        index_damage,
+        recovery,
+        requests,
+    }))
 }

@@ -51,6 +51,13 @@ pub struct CellState {
     pub sharing: CellSharing,
 }
 
+impl CellState {
+    /// The size of all versions and parts, with each blob counted once and in full.
+    pub fn stored_bytes(&self) -> u64 {
+        self.usage.bytes.saturating_add_signed(-self.sharing.saved)
+    }
+}
+
 /// The fleet that the cell belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnFleet(pub FleetId);

@@ -14,7 +14,7 @@ use super::{
 };
 use bulkhead_model::Timestamp;
 use bulkhead_replica::{Reader, StoreError};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 /// Whether blobs of `epoch` can no longer be referenced, in a state whose newest epoch is `last`. A newer epoch is unknown to that state
 /// and counts as open.
@@ -71,6 +71,8 @@ pub struct Bytes<R> {
     now: Timestamp,
     last_epoch: u64,
     open: BTreeSet<UploadEpoch>,
+    /// See [`KeptEpochs`](crate::cell_recovery::KeptEpochs).
+    kept_epochs: Range<u64>,
     grace: Duration,
     has_coding: bool,
 }
@@ -81,7 +83,9 @@ impl<R: Reader> Bytes<R> {
         let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
         let open = view.open_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
         let has_coding = keys::coding::usage().get(view.reader())?.is_some();
-        Ok(Self { view, now: cell.time, last_epoch: cell.last_epoch, open, grace, has_coding })
+        let kept = keys::meta::kept_epochs().get(view.reader())?.filter(|kept| cell.time < kept.until);
+        let kept_epochs = kept.map_or(0..0, |kept| kept.epochs);
+        Ok(Self { view, now: cell.time, last_epoch: cell.last_epoch, open, kept_epochs, grace, has_coding })
     }
 
     /// The time of this state.
@@ -113,7 +117,7 @@ impl<R: Reader> Bytes<R> {
             Some(BlobState::Released { at }) => {
                 kept_while(!self.is_closed(blob.epoch) || !self.is_past_grace(at, Duration::ZERO))
             }
-            None => kept_while(!self.is_closed(blob.epoch)),
+            None => kept_while(!self.is_closed(blob.epoch) || self.kept_epochs.contains(&blob.epoch.0)),
         })
     }
 

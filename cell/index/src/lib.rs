@@ -4,6 +4,7 @@ pub mod access;
 pub mod apply;
 pub mod bookkeeping;
 pub mod bytes;
+pub mod cell_recovery;
 pub mod coding;
 pub mod command;
 pub mod copy;

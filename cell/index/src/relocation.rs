@@ -29,6 +29,23 @@ pub struct Replacement {
     pub hints: Vec<u64>,
 }
 
+/// The blobs from which a blob was rewritten, newest first, each with the ranges that the next one has kept. A backup
+/// may have only such an ancestor. Every rewrite halves the blob, so the list is short.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestry(pub Vec<(Source, Ranges)>);
+
+impl Ancestry {
+    /// Each ancestor, with the ranges in it that make up bytes `range` of the blob.
+    pub fn locate(&self, range: Range<u64>) -> Vec<(Source, Vec<Range<u64>>)> {
+        let mut ranges = Vec::from([range]);
+        let in_ancestor = |(source, kept): &(Source, Ranges)| {
+            ranges = ranges.iter().flat_map(|range| kept.select(range)).collect();
+            (*source, ranges.clone())
+        };
+        self.0.iter().map(in_ancestor).collect()
+    }
+}
+
 /// Byte ranges in ascending order. They neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranges(Vec<Range<u64>>);
@@ -41,6 +58,18 @@ impl Ranges {
         let all = self.0[touched.clone()].iter().fold(new, |all, one| all.start.min(one.start)..all.end.max(one.end));
         let len = all.end - all.start;
         len - self.0.splice(touched, [all]).map(|range| range.end - range.start).sum::<u64>()
+    }
+
+    /// The parts of the ranges that form bytes `wanted` of their concatenation.
+    fn select(&self, wanted: &Range<u64>) -> Vec<Range<u64>> {
+        let mut parts = Vec::new();
+        let mut offset = 0;
+        for range in &self.0 {
+            let position = |at: u64| range.end.min(range.start + at.saturating_sub(offset));
+            parts.extend(Some(position(wanted.start)..position(wanted.end)).filter(|part| !part.is_empty()));
+            offset += range.end - range.start;
+        }
+        parts
     }
 
     pub fn overlaps(&self, other: &Range<u64>) -> bool {
@@ -99,4 +128,21 @@ pub fn has_same_bytes(one: &Object, other: &Object) -> bool {
     let write = |object: &Object| object.manifest.as_ref().map(|_| (object.modified, object.version, object.etag));
     (&one.layout, &one.manifest) == (&other.layout, &other.manifest)
         || write(one).is_some_and(|own| write(other) == Some(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_is_located_through_two_rewrites() {
+        let source =
+            Source { segment: Segment { blob: 1.into(), len: 1, chunk_bytes: 1 }, origin: 1.into(), pieces: 0 };
+        let ancestry =
+            Ancestry(vec![(source, Ranges(vec![5..15, 30..40])), (source, Ranges(vec![100..110, 200..300]))]);
+        assert_eq!(
+            ancestry.locate(2..13),
+            [(source, vec![7..15, 30..33]), (source, vec![107..110, 200..205, 220..223])]
+        );
+    }
 }

@@ -349,7 +349,15 @@ impl<R: Reader> IndexView<R> {
     pub fn cell_usage(&self) -> Result<CellUsage, StoreError> {
         let cell = keys::meta::cell().get(&self.reader)?.unwrap_or_default();
         let Usage { bytes, objects } = cell.usage;
-        Ok(CellUsage { bytes, objects, accounts: cell.accounts, buckets: cell.buckets, ..CellUsage::default() })
+        let stored_bytes = Some(cell.stored_bytes()).filter(|stored| *stored != bytes);
+        Ok(CellUsage {
+            bytes,
+            stored_bytes,
+            objects,
+            accounts: cell.accounts,
+            buckets: cell.buckets,
+            ..CellUsage::default()
+        })
     }
 
     /// Sum of what accounts have reserved and do not hold yet. `default` is the quota that every new account gets. Reads every account.

@@ -66,9 +66,8 @@ impl Job for KeepUndoLogs {
             self.due = env.clock.now();
         }
         let overhead = index.local().replication_overhead(self.raw_budget)?.unwrap_or(0);
-        let stored_bytes = cell.usage.bytes.saturating_add_signed(-cell.sharing.saved);
         let mut limit = UndoSize {
-            bytes: self.capacity.bytes.saturating_sub(stored_bytes + overhead),
+            bytes: self.capacity.bytes.saturating_sub(cell.stored_bytes() + overhead),
             records: self.capacity.objects.saturating_sub(cell.usage.objects),
         };
         let missing = match chunks.missing_bytes() {

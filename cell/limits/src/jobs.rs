@@ -117,3 +117,7 @@ pub const DAMAGE_SAVED_MAX: usize = 32_768;
 pub const DAMAGE_RECHECKS_PER_ROUND: usize = 256;
 /// How often a node looks for data disks that have no label yet.
 pub const DISK_LABEL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a recovered cell keeps the chunks that its index does not know.
+pub const RECOVERY_CHUNKS_KEPT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// More upload epochs than the changes that a recovery loses can have opened.
+pub const RECOVERY_EPOCHS_SKIPPED: u64 = 1 << 24;

@@ -10,6 +10,7 @@
 
 mod accounts;
 mod backups;
+mod cell_recovery;
 mod cells;
 pub mod certificate;
 mod dns;
@@ -32,6 +33,7 @@ pub use backups::{
     AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
     Restored, StoredBackups,
 };
+pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{
     Cell, CellLoad, CellNode, CellNodeJobs, CellNodeLoad, CellNodeStorage, CellState, CellStorage, ClosedBy,
     NodeQuarantine, ReplaceStep, Replacement, StampCell,

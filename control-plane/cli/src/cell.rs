@@ -1,7 +1,7 @@
 //! `bulkhead cell`: creates, inspects and removes cells.
 
 use super::{
-    CliError, Connection, Output, damage, fleet, jobs, lifecycle, load, moves,
+    CliError, Connection, Output, cell_recovery, damage, fleet, jobs, lifecycle, load, moves,
     operation::{self, Wait},
     output::{facts, table, time},
     quarantine,
@@ -145,6 +145,19 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
+    /// Recover a cell that has lost most of its voters from the newest surviving index.
+    ///
+    /// First start every node that still has its index, because the others can never rejoin the cell. Changes that no
+    /// running node has are lost. If the cell has already been recovered, this only shows the result.
+    #[command(after_help = "Example: bulkhead cell recover c1")]
+    Recover {
+        /// Name of the cell.
+        cell: CellId,
+        #[command(flatten)]
+        name: TypedName,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// List the accounts and buckets that were written off with a cell.
     #[command(after_help = "Example: bulkhead cell written-off c1")]
     WrittenOff {
@@ -217,6 +230,7 @@ impl Command {
             Self::Teardown { cell, yes, wait } => removed(api, &cell, cells::TEAR_DOWN, yes, wait).await,
             Self::Retire { cell, yes, wait } => removed(api, &cell, cells::RETIRE, yes, wait).await,
             Self::WriteOff { cell, name, wait } => write_off::begin(api, &cell, name, wait).await,
+            Self::Recover { cell, name, wait } => cell_recovery::run(api, &cell, name, wait).await,
             Self::WrittenOff { cell } => write_off::list(api, &cell).await,
             Self::Show { cell } => show(api, &cell).await,
             Self::Damaged { cell } => damage::list(api, cell).await,

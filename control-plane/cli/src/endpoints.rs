@@ -1,10 +1,10 @@
 //! Short names for the control plane's endpoint modules.
 
 pub use bulkhead_control_plane::{
-    access::endpoints as access, accounts::endpoints as accounts, cells::endpoints as cells, hosts::endpoints as hosts,
-    membership::endpoints as membership, monitoring::endpoints as monitoring, operations::endpoints as operations,
-    placement::endpoints as placement, recovery::endpoints as recovery, rewind::endpoints as rewind,
-    rollouts::endpoints as rollouts, routing::endpoints as routing, settings::endpoints as settings,
-    transfers::backups::endpoints as backups, transfers::moves::endpoints as moves,
-    transfers::standbys::endpoints as standbys,
+    access::endpoints as access, accounts::endpoints as accounts, cell_recovery::endpoints as cell_recovery,
+    cells::endpoints as cells, hosts::endpoints as hosts, membership::endpoints as membership,
+    monitoring::endpoints as monitoring, operations::endpoints as operations, placement::endpoints as placement,
+    recovery::endpoints as recovery, rewind::endpoints as rewind, rollouts::endpoints as rollouts,
+    routing::endpoints as routing, settings::endpoints as settings, transfers::backups::endpoints as backups,
+    transfers::moves::endpoints as moves, transfers::standbys::endpoints as standbys,
 };

@@ -12,6 +12,7 @@ mod backup;
 mod backup_selection;
 mod blueprint;
 mod cell;
+mod cell_recovery;
 mod connection;
 mod control_plane;
 mod damage;

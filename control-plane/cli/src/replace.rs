@@ -21,6 +21,9 @@ pub struct Replace {
     /// Node to replace, such as c1-2.
     #[arg(value_name = "NODE", value_parser = node, required_unless_present = "node", conflicts_with = "node")]
     name: Option<Node>,
+    /// Further lost nodes of the same cell. The new nodes copy their data at the same time.
+    #[arg(value_name = "MORE", value_parser = node, requires = "lost")]
+    more: Vec<Node>,
     /// Cell of the node, if you specify the node by number.
     #[arg(long)]
     cell: Option<CellId>,
@@ -68,11 +71,40 @@ impl Replace {
     }
 
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let (cell, node) = self.target().map_err(CliError::Refused)?;
+        let (cell, mut node) = self.target().map_err(CliError::Refused)?;
+        if self.more.iter().any(|other| other.cell.as_ref().is_some_and(|other| *other != cell)) {
+            return Err(CliError::Refused("all nodes must be in the same cell".into()));
+        }
         let loss = if self.lost { " Data that exists only on this node will be lost." } else { "" };
-        self.yes.ask(&format!("This permanently replaces node {cell}-{node} with a new node.{loss}"))?;
+        for node in [node].into_iter().chain(self.more.iter().map(|other| other.id)) {
+            self.yes.ask(&format!("This permanently replaces node {cell}-{node} with a new node.{loss}"))?;
+        }
+
+        for next in &self.more {
+            take_over(api, &cell, node, self.wait).await?;
+            node = next.id;
+        }
         run(api, &cell, node, self.lost, self.wait).await
     }
+}
+
+/// Replaces a lost node, and waits only until the new node is a member. Its repair may need the other new nodes.
+async fn take_over(api: &Connection, id: &CellId, node: NodeId, wait: u64) -> Result<(), CliError> {
+    let clock = Clock::system();
+    let deadline = clock.now() + Duration::from_secs(wait);
+    let mut cell = api.call(cells::REPLACE_LOST_NODE.of(id, &node)).await?;
+    while cell.nodes.iter().any(|known| known.node == node) {
+        if clock.now() >= deadline {
+            return Err(CliError::Refused(format!(
+                "node {id}-{node} is still being replaced; see `bulkhead cell show {id}`, and repeat the command for \
+                 the nodes that it still lists"
+            )));
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+        cell = api.call(cells::SHOW.of(id)).await?;
+    }
+    Progress::start().log(clock.wall(), &format!("A new node has taken over from {id}-{node}."));
+    Ok(())
 }
 
 /// Replaces a node without asking for confirmation, and waits up to `wait` seconds.

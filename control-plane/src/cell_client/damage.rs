@@ -44,10 +44,10 @@ impl Cells {
         Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    /// The objects that cannot be read until a disk or node of the cell returns, according to the nodes that answer.
-    pub async fn unavailable_objects(&self, id: &CellId, nodes: &[CellNode]) -> Result<Vec<DamagedObject>, CellError> {
+    /// The chunks that cannot be read until a disk or node of the cell returns, according to the nodes that answer.
+    pub async fn unavailable_chunks(&self, id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
         let answers = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, UNAVAILABLE_CHUNKS_PATH).await?;
-        Ok(damaged_objects(answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten().collect()))
+        Ok(answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten().collect())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Secrets pass through this client but are never stored or logged.
 
 mod accounts;
+mod cell_recovery;
 pub mod damage;
 pub mod disks;
 mod endpoint_status;

@@ -8,7 +8,10 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
-        cell::{CellSummary, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, RequestCounts, SUMMARY_PATH},
+        cell::{
+            CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, RequestCounts,
+            SUMMARY_PATH,
+        },
         control_plane::DamagedObject,
         endpoint::EndpointStatus,
     },
@@ -44,6 +47,7 @@ pub struct NodeAnswer {
     pub endpoint: Result<Option<EndpointStatus>, CellError>,
     pub replication_revision: Option<u64>,
     pub index_damage: Option<String>,
+    pub recovery: Option<IndexRecovery>,
     pub requests: Vec<RequestCounts>,
 }
 
@@ -57,6 +61,11 @@ impl CellReport {
         self.nodes.iter().flat_map(|one| &one.storage).any(|storage| storage.without_source > 0)
     }
 
+    /// The latest recovery of the cell's index that any node knows.
+    pub fn recovery(&self) -> Option<&IndexRecovery> {
+        self.nodes.iter().flat_map(|one| &one.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
+    }
+
     /// The revision according to the node that has applied the most, or `None` if no node reported one.
     pub fn replication_revision(&self) -> Option<u64> {
         let known =
@@ -67,8 +76,17 @@ impl CellReport {
 
 impl From<NodeSummary> for NodeAnswer {
     fn from(summary: NodeSummary) -> Self {
-        let NodeSummary { status, load, storage, jobs, endpoint, replication_revision, index_damage, requests } =
-            summary;
+        let NodeSummary {
+            status,
+            load,
+            storage,
+            jobs,
+            endpoint,
+            replication_revision,
+            index_damage,
+            recovery,
+            requests,
+        } = summary;
         let (load, storage, jobs, endpoint) = (Some(load), Some(storage), Some(jobs), Ok(Some(endpoint)));
         Self {
             node: status.node,
@@ -79,6 +97,7 @@ impl From<NodeSummary> for NodeAnswer {
             endpoint,
             replication_revision,
             index_damage,
+            recovery,
             requests,
         }
     }
@@ -140,6 +159,7 @@ impl Cells {
                     endpoint,
                     replication_revision: None,
                     index_damage: None,
+                    recovery: None,
                     requests: Vec::new(),
                 };
             }
@@ -165,6 +185,7 @@ impl Cells {
             endpoint,
             replication_revision: None,
             index_damage: None,
+            recovery: None,
             requests: Vec::new(),
         }
     }

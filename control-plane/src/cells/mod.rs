@@ -5,6 +5,4 @@ pub mod apply;
 pub mod controller;
 pub mod endpoints;
 pub mod plan;
-mod read;
-pub mod record;
 pub mod rules;

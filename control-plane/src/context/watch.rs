@@ -295,7 +295,7 @@ impl Watch {
         // The node that has applied the most has the latest usage.
         let latest = statuses.iter().max_by_key(|status| status.applied);
         let (usage, roles) = latest.map(|status| (status.usage, status.roles.clone())).unwrap_or_default();
-        let bytes = usage.bytes.saturating_add(usage.replication_overhead.unwrap_or(0));
+        let bytes = usage.occupied_bytes().saturating_add(usage.replication_overhead.unwrap_or(0));
         let figures = Figures { accounts: usage.accounts, bytes, objects: usage.objects, requests };
         let builds: Vec<NodesSeen> =
             statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();

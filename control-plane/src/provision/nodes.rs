@@ -74,7 +74,7 @@ pub trait Nodes: Send + Sync {
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError>;
 
     /// Frees the place of a retired node: the cell has all its copies again.
-    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError>;
+    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError>;
 
     /// Stops the new nodes of replacements that were given up.
     async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError>;

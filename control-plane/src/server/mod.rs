@@ -7,7 +7,7 @@ mod tests;
 
 use crate::{
     access::{self, api::tokens::FirstToken},
-    accounts, acme, buckets, cells,
+    accounts, acme, buckets, cell_recovery, cells,
     context::Context,
     hosts,
     http::{
@@ -41,6 +41,7 @@ const SUBJECTS: &[fn(Routes) -> Routes] = &[
     operations::api::routes,
     placement::api::routes,
     recovery::api::routes,
+    cell_recovery::api::routes,
     rewind::api::routes,
     rollouts::api::routes,
     routing::api::routes,

@@ -275,7 +275,7 @@ impl Bench {
     /// Releases the node that was replaced, and removes the cell.
     async fn end(&self, of: Of<'_>, old: NodeId) -> anyhow::Result<()> {
         let (cell, nodes) = (of.cell, &self.provisioner.nodes);
-        nodes.release(of, old).await?;
+        self.until("the old node is released", async || Ok(done(nodes.release(of, old).await?))).await?;
         ensure!(cell.nodes.iter().all(|node| self.runs(node)), "the other nodes are left alone");
         ensure!(
             self.kind != Kind::Terraform || self.fleet.at("t2.tfstate").exists(),

@@ -64,6 +64,14 @@ pub enum DamageCall {
     Has(ChunkName),
     /// As [`Call::Inspect`](crate::call::Call::Inspect), but returns an [`Inspection`].
     Inspect { from: Option<Bytes> },
+    /// Decrypts some more of a copy, and compares its checksums. Returns the same as [`Call::Inspect`](crate::call::Call::Inspect).
+    Verify { from: Option<Bytes> },
+    /// For each blob from which that of a lost chunk was rewritten, returns the names of the chunks that have its bytes.
+    Ancestors { id: (u128, u32) },
+    /// Takes the bytes of the lost chunk `id` from one of those chunks. Returns them encrypted with the cell's key.
+    Extract { id: (u128, u32), name: ChunkName, chunk: Chunk },
+    /// Stores a lost chunk again, from the extracts of all chunks of one ancestor.
+    Reassemble { id: (u128, u32), extracts: Vec<Chunk> },
 }
 
 /// The result of reading a part of an account.

@@ -89,10 +89,7 @@ impl Grant {
                 rescue::Call::Candidates { .. } | rescue::Call::Read { .. } | rescue::Call::ReadFlattened { .. },
             ) => *self == Self::SendUnsent,
             Call::Rescue(rescue::Call::Lacking(_) | rescue::Call::Store { .. }) => *self == Self::ReceiveUnsent,
-            Call::Damage(DamageCall::Read(_)) => *self == Self::ReadDamaged,
-            Call::Damage(DamageCall::FindInPage { .. } | DamageCall::FindBodies { .. } | DamageCall::Write { .. }) => {
-                *self == Self::RepairDamaged
-            }
+            Call::Damage(call) => self.allows_damage_call(call),
             // With a key of its own choice, a worker could open the account's secrets.
             Call::Back { .. } | Call::Restore { .. } => false,
             Call::Order(..)
@@ -118,10 +115,25 @@ impl Grant {
             | Call::IsProvisional
             | Call::PutBack { .. }
             | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
-            | Call::Damage(DamageCall::Searched { .. } | DamageCall::Has(_) | DamageCall::Inspect { .. })
             | Call::Rescue(rescue::Call::List { .. } | rescue::Call::Merge { .. } | rescue::Call::Download { .. }) => {
                 false
             }
+        }
+    }
+
+    fn allows_damage_call(&self, call: &DamageCall) -> bool {
+        match call {
+            DamageCall::Read(_) => *self == Self::ReadDamaged,
+            DamageCall::FindInPage { .. }
+            | DamageCall::FindBodies { .. }
+            | DamageCall::Write { .. }
+            | DamageCall::Ancestors { .. }
+            | DamageCall::Extract { .. }
+            | DamageCall::Reassemble { .. } => *self == Self::RepairDamaged,
+            DamageCall::Searched { .. }
+            | DamageCall::Has(_)
+            | DamageCall::Inspect { .. }
+            | DamageCall::Verify { .. } => false,
         }
     }
 }

@@ -94,7 +94,7 @@ pub struct Status {
     pub slots: BTreeMap<NodeId, Slot>,
     /// This node has caught up with what was committed before it started, and knows a leader.
     pub ready: bool,
-    /// This node has lost its data: the group knows it with an earlier data directory. It takes no part and must be replaced.
+    /// This node has lost its data or was expelled by a recovery. It takes no part and must be replaced.
     pub wiped: bool,
     /// Why consensus has stopped on this node, for example a disk error.
     pub failed: Option<String>,
@@ -106,7 +106,7 @@ const WIPED: &str = "this node has lost its data";
 /// One member of a group.
 #[derive(Clone)]
 pub struct Replica {
-    parts: Arc<Parts>,
+    pub(crate) parts: Arc<Parts>,
 }
 
 // Large futures are boxed, so that they are compiled here once and not in every crate that awaits them.

@@ -17,6 +17,8 @@ pub const LIBRARIES_LOG: &str = "openraft=warn,openraft::core::heartbeat=error,r
 mod apply;
 mod digests;
 mod directory;
+mod divergence;
+mod expulsion;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod identity;
@@ -29,6 +31,7 @@ mod quorum;
 mod read_index;
 mod reads;
 mod rebuild;
+mod recovery;
 mod reports;
 mod resources;
 mod retain;
@@ -40,6 +43,7 @@ mod store;
 mod transfers;
 mod types;
 mod version;
+mod voters;
 mod watch;
 
 pub use handle::{FormError, OpenError, ProposeError, ReadError, Replica, ReplicaConfig, Status};

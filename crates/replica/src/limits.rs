@@ -171,6 +171,10 @@ pub const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub const CONDITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that could not rebuild its state runs for this long before it restarts again.
 pub const REBUILD_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// How often a node compares the digests of its latest entries with those of the other nodes.
+pub const DIGEST_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// A voter that misses this many rounds of reports in a row loses its vote to a learner.
+pub const VOTER_ABSENT_ROUNDS: u64 = 60;
 /// Most files in a checkpoint.
 pub const CHECKPOINT_FILES_MAX: usize = 100_000;
 /// Checkpoint bytes are read and sent in pieces of this size.
@@ -206,6 +210,6 @@ const _: () = assert!(LOG_CACHE_BYTES_MAX >= 2 * LOG_FILE_BYTES_MAX, "the newest
 /// How often the log's files are dropped from the page cache at a start. A page that the kernel uses at that moment stays, and is dropped the next time.
 pub const LOG_CACHE_DROPS: usize = 5;
 
-/// The entries of one digest, and the digests that a node keeps: those of a few seconds in a busy cell.
+/// The entries of one digest, and the digests that a node keeps: enough for one comparison in a busy cell.
 pub const DIGEST_ENTRIES: u64 = 32;
-pub const DIGESTS_KEPT: usize = 512;
+pub const DIGESTS_KEPT: usize = 4_096;

@@ -192,6 +192,9 @@ impl Membership<'_> {
         let Succession { heirs, voters } =
             succession.unwrap_or_else(|| Succession { heirs: BTreeMap::new(), voters: ids.clone() });
         let now: BTreeSet<u64> = group.voter_ids().collect();
+        if now.difference(&voters).any(|id| ids.contains(id)) {
+            return Err(MembershipError("a learner is being promoted".into()));
+        }
         // openraft removes the voters that leave, but not the learners.
         let unnamed: BTreeSet<u64> = group.non_write_voter_ids().filter(|id| !ids.contains(id)).collect();
         if now == voters && unnamed.is_empty() && group.get_joint_config().len() == 1 {
@@ -223,7 +226,8 @@ impl Membership<'_> {
         staying: &BTreeSet<u64>,
     ) -> Result<Option<Succession>, MembershipError> {
         let group = stored.membership();
-        let is_required = slots::was_formed_with_slots(group);
+        let has_learners = slots::held(group).len() > group.voter_ids().count();
+        let is_required = has_learners || slots::was_formed_with_slots(group);
         let azs = staying.iter().filter_map(|id| Some(&group.get_node(id)?.az));
         if !(is_required || self.machine.allows_slots(self.version) && slots::share_an_az(azs)) {
             return Ok(None);
@@ -242,6 +246,6 @@ impl Membership<'_> {
     }
 }
 
-fn refused(error: impl std::fmt::Display) -> MembershipError {
+pub(crate) fn refused(error: impl std::fmt::Display) -> MembershipError {
     MembershipError(error.to_string())
 }

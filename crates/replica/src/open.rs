@@ -3,6 +3,8 @@
 use crate::{
     apply::StateMachine,
     directory::DataDirectory,
+    divergence,
+    expulsion::Expulsions,
     handle::{OpenError, ReplicaConfig, Status},
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_MAX, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN, HEARTBEAT,
@@ -65,8 +67,8 @@ pub(crate) async fn open(
     env: Env,
     ground: Backend,
 ) -> Result<Parts, OpenError> {
-    let token = config.peer_token.clone();
-    let peers = Peers::new(ground.client);
+    let expulsions = Expulsions::load(&config.dir, config.node.0).map_err(failed("the EXPELLED file"))?;
+    let peers = Peers::new(ground.client, expulsions);
     let DataDirectory { store, checkpoints, log, tail, life, has_failed_to_rebuild, lock } =
         DataDirectory::open(&config, &*machine, &peers, &env, ground.medium).await?;
 
@@ -92,6 +94,7 @@ pub(crate) async fn open(
         transfers: Arc::clone(&transfers),
         latencies: Arc::default(),
         reports: Arc::default(),
+        expulsions: Arc::clone(&peers.expulsions),
         is_restarting: AtomicBool::new(false),
         called_for_earlier_life: AtomicBool::new(false),
     };
@@ -112,9 +115,8 @@ pub(crate) async fn open(
     env.tasks.spawn("replica.watch", watcher.run());
     start_peer_tasks(&served, &peers, log.clone(), quorum, &stop);
     let reads = start_reads(&env, Arc::clone(&proposals), stop.clone());
-    let (node, _lock) = (config.node, lock);
     Ok(Parts {
-        node,
+        node: config.node,
         raft,
         store,
         log,
@@ -122,17 +124,17 @@ pub(crate) async fn open(
         reads,
         served,
         status,
-        token,
+        token: config.peer_token,
         env,
         stop,
         restart,
         gate,
         peers,
-        _lock,
+        _lock: lock,
     })
 }
 
-/// Starts the scrub. Returns a token that is cancelled when the node should restart to rebuild its state.
+/// Starts the search for damage. Returns a token that is cancelled when the node should restart to rebuild its state.
 fn start_damage_checks(
     served: &Arc<Served>,
     peers: Peers,
@@ -145,6 +147,8 @@ fn start_damage_checks(
     }
     let tasks = &served.leading.env.tasks;
     tasks.spawn("replica.scrub", stop.clone().run_until_cancelled_owned(scrub::run(Arc::clone(served))).map(drop));
+    let comparison = divergence::run(Arc::clone(served), peers.clone());
+    tasks.spawn("replica.digests", stop.clone().run_until_cancelled_owned(comparison).map(drop));
 
     let node = Arc::clone(served);
     let signal = restart.clone();

@@ -95,7 +95,7 @@ pub(crate) async fn restart_wanted(node: &Served, peers: &Peers, has_failed_to_r
                 retry_at = Some(clock.now() + REBUILD_RETRY_DELAY);
                 continue;
             }
-            // Of two nodes that decide at the same time, at least one sees the other's flag in the second survey.
+            // If two nodes decide at the same time, at least one sees the other's flag in its second survey.
             node.is_restarting.store(true, Ordering::SeqCst);
             if is_safe(&survey(node.node, group, peers).await) {
                 return;

@@ -1,7 +1,7 @@
 //! Slots: the places in a group, which outlive the nodes that hold them. Pure.
 //!
 //! A slot is stored with its node in the membership, so one log entry removes a node and passes on its slot. A member
-//! with a slot stays in the group even if it has no vote. Groups with one node in each AZ store no slots.
+//! with a slot stays in the group even if it has no vote. Groups with one node in each AZ store slots only after a recovery.
 
 use crate::types::{Membership, Peer};
 use bulkhead_model::{Az, api::cell::Member};
@@ -82,6 +82,11 @@ pub(crate) fn succession(group: &Membership, staying: &BTreeSet<u64>) -> Result<
     if let Some((id, _)) = before.iter().find(|(_, slot)| !holders.contains_key(*slot)) {
         return Err(format!("node {id} cannot leave without a replacement in its AZ; list all nodes that stay"));
     }
-    let voters = group.voter_ids().filter_map(|id| holders.get(before.get(&id)?).copied()).collect();
+    let last_voters = group.get_joint_config().last().into_iter().flatten();
+    let mut voters: BTreeSet<_> = last_voters.filter_map(|id| holders.get(before.get(id)?).copied()).collect();
+    // All members of such a group vote, except those that a recovery has expelled.
+    if !was_formed_with_slots(group) {
+        voters.extend(heirs.keys());
+    }
     Ok(Succession { heirs, voters })
 }

@@ -1,14 +1,16 @@
 """Runs the commands of docs/operators/disasters.md, step by step."""
 
+import json
 import re
 import shutil
 from pathlib import Path
 
-from support.fleet import FAR, compliance, read, wait
+from support.fleet import FAR, Account, compliance, read, wait
+from support.storage import wait_for_copies
 from support.tools import REPOSITORY
 
 PAGE = REPOSITORY / "docs" / "operators" / "disasters.md"
-ASK_FOR_CONFIRMATION = ("account failover", "cell write-off", "backup take-over")
+ASK_FOR_CONFIRMATION = ("account failover", "cell recover", "cell write-off", "backup take-over")
 
 
 class Runbook:
@@ -51,6 +53,66 @@ def accounts_in(fleet, cell, *names):
     return [(account, account.fill(name, 3)) for name, account in zip(names, accounts)]
 
 
+def test_cell_is_recovered_from_an_outdated_node_without_reviving_access_or_overwriting_newer_copies(fleet):
+    (ahead, of_ahead), (idle, of_idle), (backed, of_backed) = accounts_in(fleet, "c1", "ahead", "idle", "backed")
+    revoked = Account(fleet, fleet.json("key", "create", backed.id) | {"account_id": backed.id})
+    fleet.standby(ahead)
+    fleet.standby(idle)
+    fleet.backup_target()
+    fleet.run("backup", "start", backed.id)
+    assert "needs no recovery" in fleet.fails("cell", "recover", "c1", "--yes")
+    for account in (idle, backed):
+        wait_for_copies(fleet, account, 9)
+
+    # The survivor misses the following changes.
+    fleet.run("node", "stop", "c1-3")
+    of_ahead |= ahead.fill("ahead", 1, prefix="late")
+    late = backed.fill("backed", 1, prefix="late")
+    fleet.run("backup", "start", backed.id)
+    fleet.run("key", "delete", backed.id, revoked.key["access_key_id"])
+    fleet.run("account", "suspend", backed.id)
+    [(new, _)] = accounts_in(fleet, "c1", "new")
+    fleet.caught_up()
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    fleet.run("node", "start", "c1-3")
+    wait_until_down(fleet, "c1")
+
+    runbook = Runbook("A cell is lost", fleet, {"team-a": backed.id})
+    runbook.step(1, status=2)
+    wait("the warning", lambda: "never rejoin the cell: c1-1 c1-2" in fleet.fails("cell", "recover", "c1"))
+    report = runbook.step(2, status=1)
+    assert f"{ahead.id} is out of service" in report and f"{backed.id} has a backup" in report
+    wait("health", lambda: "cell recover c1" in fleet.fails("health"))
+    wait("the router", lambda: read(backed.s3, "backed", "k0") == "AccessDenied")
+    fleet.run("account", "resume", backed.id)
+    backed.assert_holds("backed", of_backed)
+    assert read(backed.s3, "backed", "late0") == "NoSuchKey"
+    assert read(revoked.s3, "backed", "k0") == "InvalidAccessKeyId"
+    assert len(fleet.json("key", "list", backed.id)) == 1
+    new = Account(fleet, fleet.json("key", "create", new.id) | {"account_id": new.id})
+    wait("the bucket's name", lambda: new.s3.create_bucket(Bucket="new"))
+
+    # Usage records may have put the other standby ahead too.
+    for blocked in json.loads(fleet.fails("cell", "recover", "c1", "--json"))["blocked"]:
+        fleet.run("account", "failover", blocked["account_id"], "--to", "c3", "--force")
+    runbook.step(2)
+
+    # The old majority returns with all its data.
+    fleet.run("node", "start", "c1-1", "c1-2")
+    wait("their expulsion", lambda: fleet.fails("health").count("cannot rejoin the cell") == 2)
+    runbook.step(3)
+    runbook.step(4)
+    fleet.run("backup", "restore", backed.id, "--bucket", "backed", "--key", "late0")
+    runbook.step(5)
+    runbook.assert_finished()
+
+    fleet.run("node", "stop", "c1-3")
+    ahead.assert_holds("ahead", of_ahead)
+    idle.assert_holds("idle", of_idle | idle.fill("idle", 1, prefix="last"))
+    backed.assert_holds("backed", of_backed | late)
+    fleet.caught_up()
+
+
 def test_the_runbook_for_a_lost_cell_brings_back_every_protected_account(fleet):
     (standby, of_standby), (backed, of_backed), (bare, _) = accounts_in(fleet, "c1", "standby", "backed", "bare")
     fleet.standby(standby)
@@ -62,7 +124,8 @@ def test_the_runbook_for_a_lost_cell_brings_back_every_protected_account(fleet):
         shutil.rmtree(data)
     wait_until_down(fleet, "c1")
 
-    runbook = Runbook("A cell is lost", fleet, {"team-a": backed.id})
+    assert "write the cell off" in Runbook("A cell is lost", fleet, {}).step(2, status=1)
+    runbook = Runbook("No index has survived", fleet, {"team-a": backed.id})
     assert "account failover" in runbook.step(1, status=2)
     assert bare.id in runbook.step(2, status=1)
     standby.assert_holds("standby", of_standby)

@@ -1,14 +1,16 @@
-"""Cells that are full."""
+"""Cells and accounts that are full."""
 
+import pytest
 from support.coded import MIB
+from support.errors import error
 from support.fleet import blueprint, moment, one_cell, wait
 from support.signals import problems
 from support.traffic import Writer
 
 
 @one_cell
-@blueprint(bytes=64 * MIB, objects=1000, accounts=10)
-def test_cell_that_is_full_of_copies_is_an_outage_but_keeps_undo_logs(fleet, account):
+@blueprint(bytes=32 * MIB, objects=1000, accounts=10)
+def test_copies_take_no_capacity_and_a_full_cell_is_an_outage(fleet, account):
     fleet.run("account", "quota", account.id, "--bytes", "none")
     account.bucket("data")
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"])
@@ -17,7 +19,12 @@ def test_cell_that_is_full_of_copies_is_an_outage_but_keeps_undo_logs(fleet, acc
     account.s3.delete_object(Bucket="data", Key="k0")
     for number in range(31):
         account.s3.copy_object(Bucket="data", Key=f"copy{number}", CopySource="data/k1")
+    fleet.run("account", "rewind", account.id, "--at", before, "--prefix", "k", "--bucket", "data", "--yes")
+    account.assert_holds("data", bodies)
 
+    account.fill("data", 14, 2 * MIB, "unique")
+    # Overwriting a copy frees nothing.
+    assert error(account.s3.put_object, Bucket="data", Key="copy0", Body=b"new") == "InsufficientStorage"
     writer = Writer(fleet.s3_url, account.key, "data/refused")
 
     def outage():
@@ -27,8 +34,20 @@ def test_cell_that_is_full_of_copies_is_an_outage_but_keeps_undo_logs(fleet, acc
     problem = wait("the outage", outage)
     assert problem["severity"] == "outage" and "InsufficientStorage" in problem["what"]
 
-    for number in range(2):
-        account.s3.delete_object(Bucket="data", Key=f"copy{number}")
+    account.s3.delete_object(Bucket="data", Key="unique0")
     wait("the recovery", lambda: writer.succeeds() and "requests-fail" not in problems(fleet))
-    fleet.run("account", "rewind", account.id, "--at", before, "--yes")
-    account.assert_holds("data", bodies)
+
+
+@pytest.mark.shared
+def test_quota_counts_the_blobs_that_copied_ranges_keep(fleet, account):
+    fleet.run("account", "quota", account.id, "--bytes", "8MiB")
+    account.bucket("pinned")
+    upload = {"Bucket": "pinned", "Key": "heads"}
+    upload["UploadId"] = account.s3.create_multipart_upload(**upload)["UploadId"]
+    body = account.fill("pinned", 1, 6 * MIB)["k0"]
+    account.s3.upload_part_copy(**upload, PartNumber=1, CopySource="pinned/k0", CopySourceRange="bytes=0-99999")
+    account.s3.delete_object(Bucket="pinned", Key="k0")
+    assert error(account.s3.put_object, Bucket="pinned", Key="k0", Body=body) == "QuotaExceeded"
+
+    account.s3.abort_multipart_upload(**upload)
+    account.fill("pinned", 1, 6 * MIB)

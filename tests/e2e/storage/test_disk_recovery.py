@@ -53,11 +53,13 @@ def test_replacement_node_adopts_the_data_disks_of_its_predecessor(fleet, accoun
     assert "another cell" in fleet.fails(*adopt, "c1-4", foreign)
 
     fleet.run(*adopt, "c1-4", first)
-    # On a host, the new node already has a directory beside that of the old one.
+    # On a host, the new node starts with a directory beside that of the old one.
     shared = mount(fleet, "shared")
     fleet.run("disk", "add", "c1-4", shared, SHARED_DEVICE)
+    fleet.run("node", "stop", "c1-4")
     second.rename(shared / "c1-1")
-    fleet.run(*adopt, "c1-4", shared)
+    fleet.run("node", "start", "c1-4")
+    wait("the adoption", lambda: not (shared / "c1-1/label.json").exists())
     shutil.rmtree(shared / "c1-1")
     account.assert_holds("data", shards)
 

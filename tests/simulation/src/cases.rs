@@ -42,6 +42,9 @@ const FLEET_CASES: &[Case] = &[
             "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 12000:unmount-disk:0:1000",
         ])
     }),
+    ("objects_whose_bytes_survive_a_disaster_are_recovered", || {
+        runner::disaster_seeds(if is_long_run() { 300 } else { 12 })
+    }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
     ("a_move_waits_for_chunks_on_unmounted_disks", || {
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])

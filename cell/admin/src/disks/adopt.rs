@@ -4,13 +4,72 @@
 
 use super::{OFFLINE, candidate::Candidate, label::Label};
 use crate::{Admin, error::AdminError};
+use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
+use bulkhead_service::jobs::Job;
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::atomic::Ordering,
+    time::Duration,
 };
 
+/// Adopts the predecessor's data on the disks with which a new node starts, as after a replacement on the same host.
+pub struct AdoptDisks(Admin);
+
+impl AdoptDisks {
+    pub fn new(admin: Admin) -> Self {
+        admin.disks.is_adopting.store(!admin.shared_mounts().is_empty(), Ordering::SeqCst);
+        Self(admin)
+    }
+}
+
+impl Job for AdoptDisks {
+    const NAME: &'static str = "disk adoption";
+    type Error = io::Error;
+
+    async fn step(&mut self) -> io::Result<Duration> {
+        let admin = &self.0;
+        if admin.disks.is_adopting() {
+            let _change = admin.disks.running.lock().await;
+            let mut is_waiting = false;
+            for mount in admin.shared_mounts() {
+                is_waiting |= !admin.adopt_all(mount).await.map_err(io::Error::other)?;
+            }
+            admin.disks.is_adopting.store(is_waiting, Ordering::SeqCst);
+        }
+        Ok(DISK_LABEL_INTERVAL)
+    }
+}
+
 impl Admin {
+    /// The mount points on which this node has a directory of its name, beside which other nodes may have theirs.
+    fn shared_mounts(&self) -> Vec<PathBuf> {
+        let disks = self.chunks.local().disks().into_iter().skip(1);
+        let named = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
+        named.filter_map(|disk| disk.path().parent().map(Path::to_owned)).collect()
+    }
+
+    /// Returns false if the owner of some data has not left the cell yet.
+    async fn adopt_all(&self, mount: PathBuf) -> Result<bool, AdminError> {
+        let path = mount.to_string_lossy().into_owned();
+        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        for (old_dir, label) in self.on_files(move || find_labels(&mount)).await.map_err(failed)? {
+            if label.node >= self.identity.node || !label.is_sealed_with(&self.cell_key) {
+                continue;
+            }
+            let slots = self.index.replica().status().slots;
+            if !slots.contains_key(&self.identity.node) || self.index.replica().voter_sets().len() > 1 {
+                return Ok(false);
+            }
+            if self.check_predecessor(&label).is_ok() {
+                self.adopt_directory(&path, old_dir.clone(), &label, false).await?;
+                self.on_files(move || Label::remove(&old_dir)).await.map_err(failed)?;
+            }
+        }
+        Ok(true)
+    }
+
     /// Returns `None` if the disk at `path` has no label of another node.
     pub(super) async fn adopt_disk(&self, path: &str, shared_device: bool) -> Result<Option<NodeDisk>, AdminError> {
         let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
@@ -21,10 +80,20 @@ impl Admin {
         // Node ids increase, so the last owner has the highest.
         let last = labels.into_iter().filter(|(_, label)| is_other_node(label)).max_by_key(|(_, label)| label.node);
         let Some((old_dir, label)) = last else { return Ok(None) };
+        self.adopt_directory(path, old_dir, &label, shared_device).await.map(Some)
+    }
 
+    async fn adopt_directory(
+        &self,
+        path: &str,
+        old_dir: PathBuf,
+        label: &Label,
+        shared_device: bool,
+    ) -> Result<NodeDisk, AdminError> {
+        let failed = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
         // The membership below must be current.
         self.index.read(self.deadline()).await?;
-        self.check_predecessor(&label).map_err(failed)?;
+        self.check_predecessor(label).map_err(failed)?;
         let old_name = format!("{}-{}", label.cell, label.node);
         let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_name)).unwrap_or(Path::new(path));
 
@@ -48,7 +117,7 @@ impl Admin {
                 old_dir.display()
             )));
         }
-        Ok(Some(disk))
+        Ok(disk)
     }
 
     fn check_predecessor(&self, label: &Label) -> io::Result<()> {

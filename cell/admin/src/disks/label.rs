@@ -54,6 +54,10 @@ impl Label {
         }
     }
 
+    pub fn remove(dir: &Path) -> io::Result<()> {
+        fs::remove_file(dir.join(FILE))
+    }
+
     pub fn is_sealed_with(&self, key: &CellKey) -> bool {
         hex::decode(&self.seal).is_ok_and(|seal| key.open_bytes(&seal, self.bound().as_bytes()).is_ok())
     }

@@ -7,36 +7,46 @@ mod candidate;
 mod label;
 mod saved;
 
+pub use adopt::AdoptDisks;
 pub use label::LabelDisks;
 pub use saved::SavedDisks;
 
 use super::{Admin, accounts::json, error::AdminError, storage};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage, health::DiskState};
+use bulkhead_cell_chunks::{
+    DiskChangeError, DiskStore, Outage,
+    health::{DiskState, OFFLINE},
+};
 use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
 use bytes::Bytes;
 use candidate::Candidate;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::sync::{Mutex, oneshot};
-
-/// The reason that marks a disk as offline rather than failed.
-pub(super) const OFFLINE: &str = "an operator took it offline";
 
 /// The state that changes of disks share.
 #[derive(Clone)]
 pub struct DiskChanges {
     data: PathBuf,
     running: Arc<Mutex<()>>,
+    is_adopting: Arc<AtomicBool>,
 }
 
 impl DiskChanges {
     /// `data` is the node's data directory.
     pub fn new(data: &Path) -> Self {
-        Self { data: data.to_owned(), running: Arc::default() }
+        Self { data: data.to_owned(), running: Arc::default(), is_adopting: Arc::default() }
+    }
+
+    /// Whether the node's disks may still have its predecessor's data, which the end of the replacement would delete.
+    pub(crate) fn is_adopting(&self) -> bool {
+        self.is_adopting.load(Ordering::SeqCst)
     }
 }
 

@@ -33,6 +33,8 @@ pub enum MoveError {
     BadChunk(&'static str),
     #[error("this node has too many imports in progress")]
     Crowded,
+    #[error("the account has not been checked since its cell was recovered")]
+    Unchecked,
     #[error("a rewind of the account is running")]
     Rewinding,
     #[error(
@@ -105,6 +107,7 @@ impl From<MoveError> for Failure {
             | MoveError::Overtaken
             | MoveError::BadChunk(_)
             | MoveError::Crowded
+            | MoveError::Unchecked
             | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull

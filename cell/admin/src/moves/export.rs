@@ -74,6 +74,9 @@ pub struct Found {
 /// # Errors
 /// [`MoveError::Behind`] when the feed was not kept for `follower` all the time.
 pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Position) -> Result<Found, MoveError> {
+    if keys::meta::unchecked(account).get(view)?.is_some() {
+        return Err(MoveError::Unchecked);
+    }
     let residence = residence::of(view, account)?;
     if let Presence::Absent { .. } | Presence::Copy { .. } = residence.presence {
         return Err(Refusal::Presence(residence.presence).into());

@@ -63,7 +63,7 @@ impl Moves {
         Ok(self.cell.env.tasks.blocking(move || Chunk::new(cipher.encrypt(chunk, &plain).into())).await?)
     }
 
-    /// Reads at most a chunk's length of an object that is not inline. Returns `None` if some of the bytes are unrecoverable.
+    /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are unrecoverable.
     pub(super) async fn read_plain(
         &self,
         object: &Object,

@@ -38,6 +38,7 @@ mod tests;
 pub(crate) mod tickets;
 pub mod translate;
 pub mod undo;
+mod verify;
 
 use arrivals::Arrivals;
 use axum::{

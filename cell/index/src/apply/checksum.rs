@@ -35,7 +35,7 @@ fn composite(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
 }
 
 /// Combines the CRCs of the parts into that of the whole object; `None` for hashes, which do not combine.
-fn full_object(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
+pub fn full_object(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Option<Vec<u8>> {
     let (crc, width) = crc(algorithm)?;
     let mut whole: Option<u64> = None;
     for (value, len) in parts {

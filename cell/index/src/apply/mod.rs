@@ -6,7 +6,8 @@
 mod accounts;
 mod blobs;
 mod buckets;
-mod checksum;
+mod cell_recovery;
+pub mod checksum;
 mod claims;
 mod coding;
 mod complete;
@@ -185,12 +186,16 @@ fn decide(
     // Each cell wraps keys and deletes old usage by itself, also in copies.
     let may_change_copies = matches!(
         command,
-        Command::Move(_) | Command::Key(KeyCommand::Rewrap(_)) | Command::Meter(MeterCommand::Expire { .. })
+        Command::Move(_)
+            | Command::Recovery(_)
+            | Command::Key(KeyCommand::Rewrap(_))
+            | Command::Meter(MeterCommand::Expire { .. })
     );
     // None changes what a rewind brings back. A record of an old object would keep its plain bytes.
     let has_no_undo = matches!(
         command,
         Command::Move(_)
+            | Command::Recovery(_)
             | Command::Transition { .. }
             | Command::EncryptObject(_)
             | Command::Pack(_)
@@ -264,6 +269,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::ReportLifecycle { pass, done } => expire::report(draft, &pass, done),
         Command::Feed(command) => feeds::run(draft, command),
         Command::Move(command) => moves::run(draft, command),
+        Command::Recovery(command) => cell_recovery::run(draft, command),
         Command::Undo(command) => undo::run(draft, command),
         Command::Replica(command) => replicas::run(draft, command),
         Command::Rewind(command) => rewind::run(draft, command),

@@ -2,7 +2,7 @@
 //!
 //! Which order may follow which is decided by [`Presence::after`]. This file has what each means for the rows.
 
-use super::{Decision, accounts, discard, draft::Draft, feeds, import, undo};
+use super::{Decision, accounts, cell_recovery, discard, draft::Draft, feeds, import, undo};
 use crate::{
     command::{Done, Refusal},
     keys,
@@ -14,6 +14,9 @@ use bulkhead_moves::{Order, Presence, call::Terms, discard::DiscardProof, series
 use bulkhead_replica::StoreError;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
+    if let MoveCommand::Order { account, .. } | MoveCommand::ProvenOrder { account, .. } = &command {
+        cell_recovery::require_checked(draft, *account)?;
+    }
     match command {
         MoveCommand::Order { account, order, terms } => carry_out(draft, account, order, terms, None)?,
         MoveCommand::ProvenOrder { account, order, terms, proof } => {
@@ -111,7 +114,7 @@ pub(super) fn deleted(draft: &mut Draft<'_>, account: AccountId) -> Decision<()>
     Ok(())
 }
 
-fn carry_out(
+pub(super) fn carry_out(
     draft: &mut Draft<'_>,
     account: AccountId,
     order: Order,
@@ -150,9 +153,14 @@ fn carry_out(
         }
         Order::Discard { .. } => discard::account(draft, account, proof)?,
     }
-    draft.cell.withheld = draft.cell.withheld + u64::from(after.is_withheld()) - u64::from(before.is_withheld());
-    draft.put(keys::meta::residence(account), &Residence { presence: after, ..residence });
+    set_presence(draft, account, Residence { presence: before, ..residence }, after);
     Ok(())
+}
+
+pub(super) fn set_presence(draft: &mut Draft<'_>, account: AccountId, before: Residence, presence: Presence) {
+    draft.cell.withheld += u64::from(presence.is_withheld());
+    draft.cell.withheld -= u64::from(before.presence.is_withheld());
+    draft.put(keys::meta::residence(account), &Residence { presence, ..before });
 }
 
 fn forget(draft: &mut Draft<'_>, account: AccountId, step: u64, proof: Option<&DiscardProof>) -> Decision<()> {

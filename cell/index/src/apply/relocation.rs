@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     command::{Done, Refusal},
+    format::V15,
     history::{self, Found},
     keys,
     record::BlobId,
@@ -61,6 +62,7 @@ fn relocate(
         } else {
             blobs::name(draft, bucket, &key, &[new.segment], true)?;
             sharing::track(draft, state.owner, *new, BTreeMap::new())?;
+            record_ancestry(draft, old.blob, &replacements[&old.blob])?;
             unindex(draft, old.blob)?;
             sharing::index(draft, new.segment.blob, hints)?;
         }
@@ -68,6 +70,15 @@ fn relocate(
     if !replaced.is_empty() {
         blobs::release_segments(draft, &replaced)?;
         draft.put(row, &object);
+    }
+    Ok(())
+}
+
+fn record_ancestry(draft: &mut Draft<'_>, old: BlobId, replacement: &Replacement) -> Result<(), StoreError> {
+    if let Some(shared) = draft.get(&keys::sharing::blob(old))?.filter(|_| draft.cell_format >= V15) {
+        let mut ancestry = draft.get(&keys::sharing::ancestry(old))?.unwrap_or_default();
+        ancestry.0.insert(0, (shared.source(old), replacement.kept.clone()));
+        draft.put(keys::sharing::ancestry(replacement.new.segment.blob), &ancestry);
     }
     Ok(())
 }

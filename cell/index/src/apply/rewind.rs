@@ -3,7 +3,7 @@
 use super::{
     Decision, Stop, buckets as bucket_rows,
     draft::Draft,
-    moves, queues, timers, undo, usage,
+    moves, timers, undo, usage,
     write::{self, Content, Limit, Replicate},
 };
 use crate::{
@@ -41,9 +41,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: RewindCommand) -> Decision {
             moves::run(draft, MoveCommand::Order { account, order: Order::Activate { began, epoch }, terms })?;
             // A repeated command must not pause rules that were confirmed in between.
             if was_copy {
-                queues::restart_retention(draft, account)?;
-                timers::pause_rules(draft, account)?;
-                timers::restart_key_deletions(draft, account, day_ms)?;
+                timers::hold_all(draft, account, day_ms)?;
             }
         }
         RewindCommand::ConfirmRules { account, bucket } => timers::confirm_rules(draft, account, bucket.as_deref())?,

@@ -156,6 +156,9 @@ pub(super) fn forget_deleted(draft: &mut Draft<'_>) -> Result<(), StoreError> {
             }
         }
         draft.delete(keys::sharing::blob(blob));
+        if draft.get(&keys::sharing::ancestry(blob))?.is_some() {
+            draft.delete(keys::sharing::ancestry(blob));
+        }
     }
     Ok(())
 }

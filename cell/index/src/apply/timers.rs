@@ -2,7 +2,7 @@
 //!
 //! That state may have a lifecycle rule which its tenant has since removed, or a key deletion which the tenant has since cancelled.
 
-use super::{Decision, buckets, draft::Draft};
+use super::{Decision, buckets, draft::Draft, queues};
 use crate::{
     command::{BucketChange, Refusal},
     copy,
@@ -14,6 +14,13 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeSet, time::Duration};
+
+/// Pauses or restarts all timers of an account that may lack its last changes.
+pub(super) fn hold_all(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {
+    queues::restart_retention(draft, account)?;
+    pause_rules(draft, account)?;
+    restart_key_deletions(draft, account, day_ms)
+}
 
 /// Starts the waiting period again for each named key that is pending deletion. No deletion becomes earlier.
 pub(super) fn restart_key_deletions(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {

@@ -130,8 +130,9 @@ fn reference(draft: &mut Draft<'_>, account: AccountId, record: &MovedRecord, ob
 /// Refuses growth beyond the cell's capacity, which the cell would otherwise undo by shortening logs. `before` is the size of all logs before the page.
 fn within_capacity(draft: &Draft<'_>, before: UndoSize) -> Decision<()> {
     let (usage, after) = (draft.cell.usage, draft.cell.undo.size);
+    let bytes = if draft.cell_format >= crate::format::V15 { draft.cell.stored_bytes() } else { usage.bytes };
     for (what, usage, before, after, max) in [
-        (CapacityDimension::Bytes, usage.bytes, before.bytes, after.bytes, draft.capacity.bytes),
+        (CapacityDimension::Bytes, bytes, before.bytes, after.bytes, draft.capacity.bytes),
         (CapacityDimension::Objects, usage.objects, before.records, after.records, draft.capacity.objects),
     ] {
         if after > before && usage + after > max {

@@ -6,8 +6,10 @@ use super::{Decision, draft::Draft, metering};
 use crate::{
     bookkeeping::BucketState,
     command::{CapacityDimension, Done, Refusal},
+    format::V15,
     keys,
     record::{BucketId, Usage},
+    sharing::stored_size,
 };
 use bulkhead_model::AccountId;
 
@@ -48,6 +50,11 @@ impl Change {
         self.removed.objects += removed.objects;
     }
 
+    /// The most that the stored size can grow. Completing an upload only reuses its parts.
+    fn new_bytes(&self) -> u64 {
+        if self.uploads_removed > 0 { 0 } else { self.added.bytes }
+    }
+
     fn settle_uploads(&self, uploads: u64) -> u64 {
         (uploads + self.uploads_added).saturating_sub(self.uploads_removed)
     }
@@ -63,16 +70,39 @@ pub(super) fn check(draft: &Draft<'_>, state: &BucketState, change: Change) -> D
     within_capacity(draft, state, change)?;
     let totals = draft.get(&keys::accounts::totals(state.owner))?.ok_or(Refusal::NoSuchAccount)?;
     let used = Usage { objects: totals.usage.objects + change.hiding, ..totals.usage };
-    within_quota(draft, state.owner, used, change.settle(totals.usage))
+    within_quota(draft, state.owner, used, change.settle(totals.usage))?;
+    within_stored_quota(draft, state.owner, used.bytes, change)
+}
+
+/// Counts the unused bytes of an account's blobs against its quota. A small copied range can keep a large blob alive.
+fn within_stored_quota(draft: &Draft<'_>, account: AccountId, logical: u64, change: Change) -> Decision<()> {
+    if draft.cell_format < V15 || !draft.cell.sharing.is_used || change.new_bytes() == 0 {
+        return Ok(());
+    }
+    let Some(max) = draft.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes) else { return Ok(()) };
+    let used = stored_size(logical, draft.get(&keys::sharing::account_savings(account))?);
+    // An overwrite may free nothing, so it is refused once the quota is exceeded.
+    let after = used + change.added.bytes.saturating_sub(change.removed.bytes);
+    if used > logical && after > max {
+        return Err(Refusal::AccountFull { what: CapacityDimension::Bytes, used, max }.into());
+    }
+    Ok(())
 }
 
 /// Refuses growth beyond the cell's capacity.
 pub(super) fn within_capacity(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
     let (used, after) = (draft.cell.usage, change.of_cell(state.owner).settle(draft.cell.usage));
-    // Capacity counts logical bytes, unless partly unused blobs make the stored size larger.
-    let excess = draft.cell.sharing.saved.min(0).unsigned_abs();
+    let saved = draft.cell.sharing.saved;
+    let excess = saved.min(0).unsigned_abs();
+    let (used_bytes, bytes_after) = if draft.cell_format >= V15 && saved > 0 && after.bytes > draft.capacity.bytes {
+        // The removed bytes may be shared, so they do not count as freed.
+        let stored = draft.cell.stored_bytes();
+        (stored, stored + change.of_cell(state.owner).new_bytes())
+    } else {
+        (used.bytes + excess, after.bytes + excess)
+    };
     for (what, used, after, max) in [
-        (CapacityDimension::Bytes, used.bytes + excess, after.bytes + excess, draft.capacity.bytes),
+        (CapacityDimension::Bytes, used_bytes, bytes_after, draft.capacity.bytes),
         (CapacityDimension::Objects, used.objects + change.hiding, after.objects, draft.capacity.objects),
     ] {
         if after > used && after > max {

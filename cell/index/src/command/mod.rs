@@ -5,6 +5,7 @@
 use super::{
     access::{CorsRules, Grants, Ownership, PublicAccessBlock},
     bookkeeping::{LifecyclePass, LifecycleReport},
+    cell_recovery::RecoveryCommand,
     coding::CodingCommand,
     encryption::{DefaultEncryption, EncryptObject, Encryption, KeyCommand},
     feed::FeedCommand,
@@ -237,6 +238,8 @@ pub enum Command {
         revision: u64,
         items: Vec<DueTransition>,
     },
+    // From here on: format 15.
+    Recovery(RecoveryCommand),
 }
 
 impl Command {

@@ -5,7 +5,7 @@
 //!
 //! From format 14 on, any bytes after the command are its cause.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, of_algorithm, of_checksum};
 use crate::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange, PutObject},
     identity::IdentityChange,
@@ -103,10 +103,11 @@ type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
     const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V14;
+    const NEWEST: u8 = V15;
 
     fn version(&self) -> u8 {
         match &self.command {
+            Command::Recovery(_) => V15,
             command if self.cause.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,

@@ -9,6 +9,7 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
         OutboxMessage, OwnFleet, RecordedOutcome,
     },
+    cell_recovery::{KeptEpochs, RecoveryRecord, UncheckedRecord},
     coding::{CodedBlob, CodingUsage, Due},
     command::{Done, Refusal},
     digest::BucketDigest,
@@ -26,6 +27,7 @@ use super::{
         ObjectHead, OpenEpoch, Part, Segment, Settings, Upload, Usage,
     },
     recovery::{FleetNotes, StoredTombstone},
+    relocation::Ancestry,
     replication::{LatestJob, Replication, Status},
     residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
     sharing::{Deduplication, Savings, SharedBlob},
@@ -67,8 +69,10 @@ const V12: u8 = 12;
 const V13: u8 = 13;
 /// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during failovers and restores.
 pub const V14: u8 = 14;
+/// Adds the recovery of cells and the ancestry of rewritten packs. Quotas and capacity count stored bytes.
+pub const V15: u8 = 15;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V14;
+pub const NEWEST: u8 = V15;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
@@ -158,6 +162,11 @@ records! {
     Activity => "a queue's activity",
     Backlog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
+    V15;
+    RecoveryRecord => "the cell's recovery",
+    UncheckedRecord => "an unchecked account",
+    KeptEpochs => "the epochs that a recovery keeps",
+    Ancestry => "the ancestry of a blob";
 }
 
 impl Record for Place {

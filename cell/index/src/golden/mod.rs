@@ -29,6 +29,7 @@ mod format_10;
 mod format_11;
 mod format_12;
 mod format_13;
+mod format_15;
 mod format_4;
 mod format_5;
 mod format_6;

@@ -16,10 +16,14 @@
 //! | `21`, path | [`StoredTombstone`] |
 //! | `22` | [`PrivateKey`], since the first transfer |
 //! | `23`, account | [`LatestJob`], if the account has replicated buckets from this cell |
+//! | `24` | [`RecoveryRecord`], if the cell was ever recovered |
+//! | `25` | [`KeptEpochs`], likewise |
+//! | `26`, account | [`UncheckedRecord`], during a recovery |
 
 use super::{Row, take_u64};
 use crate::{
     bookkeeping::{CellState, DeletedBucket, LifecyclePass, OwnFleet},
+    cell_recovery::{KeptEpochs, RecoveryRecord, UncheckedRecord},
     encryption::RootKeys,
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
@@ -47,6 +51,8 @@ const NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
 const PRIVATE_KEY: u8 = 0x22;
 const REPLICATION_JOB: u8 = 0x23;
+const RECOVERY: u8 = 0x24;
+const KEPT_EPOCHS: u8 = 0x25;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
@@ -56,6 +62,8 @@ pub const DROPS: [u8; 1] = [DROPPED];
 pub const RESIDENCES: [u8; 1] = [RESIDENCE];
 /// Prefix of the keys of [`tombstone`].
 pub const TOMBSTONES: [u8; 1] = [TOMBSTONE];
+/// Prefix of the keys of [`unchecked`].
+pub const UNCHECKED: [u8; 1] = [0x26];
 
 /// The cell's state.
 pub fn cell() -> Row<CellState> {
@@ -115,6 +123,18 @@ pub fn residence(account: AccountId) -> Row<Residence> {
 /// Stays when the account leaves, so that revoked tickets are still refused if it returns.
 pub fn replication_job(account: AccountId) -> Row<LatestJob> {
     Row::new(FAMILY, tagged(REPLICATION_JOB, account.value()))
+}
+
+pub fn recovery() -> Row<RecoveryRecord> {
+    Row::new(FAMILY, vec![RECOVERY])
+}
+
+pub fn kept_epochs() -> Row<KeptEpochs> {
+    Row::new(FAMILY, vec![KEPT_EPOCHS])
+}
+
+pub fn unchecked(account: AccountId) -> Row<UncheckedRecord> {
+    Row::new(FAMILY, tagged(UNCHECKED[0], account.value()))
 }
 
 /// How far the rows of a deleted bucket are deleted.

@@ -7,10 +7,12 @@
 //! | `22`, account, fingerprint prefix | the pack that was last indexed under the prefix |
 //! | `23`, account | [`Savings`], if there are any |
 //! | `24`, bucket id | the same for a bucket |
+//! | `25`, blob | [`Ancestry`], if the blob has replaced another |
 
 use super::{Row, blobs, replays::FAMILY};
 use crate::{
     record::{BlobId, BucketId},
+    relocation::Ancestry,
     sharing::{Savings, SharedBlob},
 };
 use bulkhead_model::AccountId;
@@ -20,9 +22,14 @@ pub const ORIGINS: [u8; 1] = [0x21];
 pub const HINTS: [u8; 1] = [0x22];
 pub const ACCOUNT_SAVINGS: [u8; 1] = [0x23];
 pub const BUCKET_SAVINGS: [u8; 1] = [0x24];
+const ANCESTRIES: [u8; 1] = [0x25];
 
 pub fn blob(blob: BlobId) -> Row<SharedBlob> {
     Row::new(FAMILY, [&BLOBS[..], &blobs::bytes(blob)].concat())
+}
+
+pub fn ancestry(blob: BlobId) -> Row<Ancestry> {
+    Row::new(FAMILY, [&ANCESTRIES[..], &blobs::bytes(blob)].concat())
 }
 
 pub fn origin(account: AccountId, origin: BlobId) -> Row<BlobId> {

@@ -189,6 +189,7 @@ fn in_words(entry: &AuditRecord) -> String {
             "node replace"
         }
         "ReplaceLostNode" => "node replace --lost",
+        "RecoverCell" => "cell recover",
         "AddDisk" => "disk add",
         "ReplaceDisk" | "TakeDiskOffline" => "disk replace",
         "ReplaceLostDisk" => "disk replace --lost",

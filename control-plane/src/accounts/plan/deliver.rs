@@ -68,7 +68,11 @@ async fn delete(directory: &Directory, cells: &Cells, cell: &CellId, account: Ac
     outcome
 }
 
-fn document(view: &dyn Reader, record: &Account, new_key: Option<NewKey>) -> Result<AccountDocument, StoreError> {
+pub(crate) fn document(
+    view: &dyn Reader,
+    record: &Account,
+    new_key: Option<NewKey>,
+) -> Result<AccountDocument, StoreError> {
     let (mut disabled_keys, mut deleted_keys) = (Vec::new(), Vec::new());
     for id in &record.keys {
         let Some(key) = read::key(view, id)? else { continue };

@@ -1,12 +1,12 @@
 //! Replacement of a node by a new one. Each step is recorded before the next begins, so that work resumes there after a crash.
 
 use crate::{
-    cells::{record::LostNode, rules::replacement},
+    cells::rules::replacement,
     directory::{
         change_set::{ChangeSet, Decision},
         command::{Done, Refusal},
         keys, read,
-        record::Cell,
+        record::{Cell, lost_node::LostNode},
         rules::cell,
     },
 };

@@ -144,7 +144,7 @@ fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
     let mut fleet = fleet();
     let lose = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
     let lost =
-        |fleet: &Fleet| crate::cells::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.node.0);
+        |fleet: &Fleet| crate::directory::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.0);
     assert!(matches!(fleet.apply(lose(9)), Err(Refusal::NoSuchNode { .. })));
     fleet.ok(replace(1));
     assert_eq!(lost(&fleet), None);

@@ -2,14 +2,11 @@
 
 use super::{CellKeeper, StepError};
 use crate::{
-    cells::{
-        read,
-        rules::{
-            replacement::{Action, Seen, VERIFYING},
-            troubles::CANNOT_GO_ON,
-        },
+    cells::rules::{
+        replacement::{Action, Seen, VERIFYING},
+        troubles::CANNOT_GO_ON,
     },
-    directory::{DirectoryError, command::Command, record::Cell},
+    directory::{DirectoryError, command::Command, read, record::Cell},
     limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
 };
@@ -32,7 +29,7 @@ impl CellKeeper {
         let stays = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
         let stay: Vec<&CellNode> = cell.nodes.iter().filter(stays).chain([new]).collect();
         let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
-        let is_old_lost = lost.is_some_and(|lost| (lost.cell_created, lost.node) == (cell.created, replacement.old));
+        let is_old_lost = lost == Some(replacement.old);
         let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
         let (step, protects_shards) = (replacement.step, scheme.is_some() && !is_old_lost);
         // The order matters: a bad shard is first unverified, then missing, and then possibly lost instead.
@@ -151,7 +148,9 @@ impl CellKeeper {
                 self.directory.propose(Command::MoveReplacement { cell: id.clone(), node: new.node, to }).await?;
             }
             Action::Finish => {
-                self.provisioner.nodes.release(Of { id, cell }, replacement.old).await?;
+                if let Progress::Waits(what) = self.provisioner.nodes.release(Of { id, cell }, replacement.old).await? {
+                    return Ok(self.note_once(cell, &what).await?);
+                }
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
                 let down = seen.down();
                 if let Some(operation) = cell.operation.filter(|_| !down.is_empty()) {

@@ -14,15 +14,23 @@ use super::{
         Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
         gone::WrittenOff,
+        lost_node::LostNode,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId};
 use bulkhead_replica::{Family, Reader, StoreError};
 
 pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
+}
+
+/// The last node of a cell that was declared lost.
+pub fn lost_node(view: &dyn Reader, id: &CellId) -> Result<Option<NodeId>, StoreError> {
+    let created = cell(view, id)?.map(|cell| cell.created);
+    let lost: Option<LostNode> = get(view, keys::META, &keys::lost_node(id))?;
+    Ok(lost.filter(|lost| Some(lost.cell_created) == created).map(|lost| lost.node))
 }
 
 /// The last rollout of a build.

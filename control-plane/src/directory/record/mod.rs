@@ -18,6 +18,7 @@ pub mod fleet;
 pub mod generation;
 pub mod gone;
 pub mod hosts;
+pub mod lost_node;
 pub mod moves;
 pub mod rollout;
 pub mod setting;

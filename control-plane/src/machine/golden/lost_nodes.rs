@@ -1,7 +1,7 @@
 //! Golden bytes of what version 12 added for lost nodes and cells.
 
 use super::{Lines, account, cell};
-use crate::{cells::record::LostNode, directory::command::DisasterCommand};
+use crate::directory::{command::DisasterCommand, record::lost_node::LostNode};
 use bulkhead_model::{NodeId, Timestamp};
 
 #[test]

@@ -49,6 +49,7 @@ fn summary(node: u64) -> NodeSummary {
         endpoint: parse(r#"{"cell": "c1", "node": 1, "ready": true}"#),
         replication_revision: None,
         index_damage: None,
+        recovery: None,
         requests: Vec::new(),
     }
 }

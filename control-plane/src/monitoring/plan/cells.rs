@@ -28,10 +28,10 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, turn: usize) {
         let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_silent(node.node)).cloned().collect();
         let is_replicated = cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
         let coded = if is_replicated { &[] } else { &nodes[..] };
-        let (lost, unavailable) = join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_objects(id, coded)).await;
+        let (lost, unavailable) = join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, coded)).await;
         // If the nodes cannot be asked, their counts of unreadable chunks are reported instead.
         report.damaged = damaged_objects(lost.unwrap_or_default());
-        report.unavailable = unavailable.unwrap_or_default();
+        report.unavailable = damaged_objects(unavailable.unwrap_or_default());
     }
     cx.watch.keep_report(id, report);
 }
@@ -85,6 +85,7 @@ pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> V
     // Routers retry the requests that a node refuses because it is not ready.
     let ready = report.nodes.iter().filter(|one| one.status.as_ref().is_ok_and(|status| status.ready));
     found.extend(rules::of_requests(id, &Vec::from_iter(ready.flat_map(|one| &one.requests))));
+    found.extend(report.recovery().filter(|recovery| !recovery.is_finished).map(|_| rules::of_unchecked_accounts(id)));
     rules::mark_voters(id, &cx.watch.roles(id), &mut found);
     rules::list_damaged(id, &report.damaged, &report.unavailable, &mut found);
     found

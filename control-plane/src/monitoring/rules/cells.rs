@@ -67,6 +67,13 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
     found
 }
 
+/// A recovered cell that does not serve all its accounts yet.
+pub fn of_unchecked_accounts(id: &CellId) -> Found {
+    let what = "out of service until the cell's recovery has checked them";
+    let help = format!("bulkhead cell recover {id}");
+    outage(Kind::RequestsFail, &format!("some accounts of cell {id}"), what, "their requests fail", help)
+}
+
 /// Points out which of the nodes that are down are voters, in a cell that also has learners.
 pub fn mark_voters(cell: &CellId, roles: &[MemberRole], found: &mut [Found]) {
     let voters: Vec<_> = roles.iter().filter(|role| role.votes).map(|role| format!("{cell}-{}", role.node)).collect();

@@ -6,7 +6,10 @@ use super::{
     turns::is_ready,
 };
 use crate::{
-    directory::record::hosts::{DesiredState, NodeRef, Placed, Turn},
+    directory::{
+        DirectoryError, read,
+        record::hosts::{DesiredState, NodeRef, Placed, Turn},
+    },
     limits::CELL_STEP_DEADLINE,
     provision::{
         ProvisionError,
@@ -60,10 +63,10 @@ impl Hosts {
 }
 
 /// A host whose node of this cell is broken, and that can take the next one itself: three servers have no spare. Its old node is stopped for that, so all
-/// other nodes must be ready.
-fn in_place<'h>(hosts: &'h [Seen], of: Of<'_>, old: &CellNode) -> Option<&'h Seen> {
+/// other nodes must be ready, unless the old one `is_lost`.
+fn in_place<'h>(hosts: &'h [Seen], of: Of<'_>, old: &CellNode, is_lost: bool) -> Option<&'h Seen> {
     let works = |node: &CellNode| hosts.iter().any(|host| is_ready(host, &Local::process_name(of.id, node.node)));
-    if !of.cell.nodes.iter().all(|node| works(node) != (node.node == old.node)) {
+    if !is_lost && !of.cell.nodes.iter().all(|node| works(node) != (node.node == old.node)) {
         return None;
     }
     hosts.iter().find(|host| {
@@ -124,7 +127,8 @@ impl Nodes for Hosts {
         if let Some((_, placed)) = find(&hosts, of.id, new) {
             return Ok(Progress::Done(placed.node.node.clone()));
         }
-        let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old)) {
+        let lost = read::lost_node(&self.directory.local_view(), of.id).map_err(DirectoryError::from)?;
+        let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old, lost == Some(old.node))) {
             (Ok(free), _) => free[0],
             (Err(_), Some(host)) if self.reports.has_listened() => {
                 self.wish_for(of.id, DesiredState::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
@@ -173,8 +177,8 @@ impl Nodes for Hosts {
     }
 
     /// With it go the nodes of replacements that were given up.
-    async fn release(&self, of: Of<'_>, _: NodeId) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, DesiredState::Remove, |node| !of.has(node)).await
+    async fn release(&self, of: Of<'_>, _: NodeId) -> Result<Progress<()>, ProvisionError> {
+        self.wish_for(of.id, DesiredState::Remove, |node| !of.has(node)).await.map(Progress::Done)
     }
 
     async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {

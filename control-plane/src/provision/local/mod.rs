@@ -194,8 +194,8 @@ impl Nodes for Local {
     }
 
     /// Its directory is kept for an operator to delete.
-    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        Ok(self.processes.forget(&Self::process_name(of.id, node))?)
+    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
+        Ok(self.processes.forget(&Self::process_name(of.id, node)).map(Progress::Done)?)
     }
 
     async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {

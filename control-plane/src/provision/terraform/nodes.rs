@@ -67,16 +67,20 @@ impl Nodes for Terraform {
         Ok(self.may_have_machine(of.id, node))
     }
 
-    /// Destroys the node's machine and disk.
+    /// Destroys the node's machine.
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
         let blueprint = self.blueprint(of)?;
-        self.bring(of.id, DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node))?;
+        self.bring(
+            of.id,
+            DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node).keeping_volume(of.cell),
+        )?;
         Ok(())
     }
 
-    /// Its machine went when it was retired.
-    async fn release(&self, _: Of<'_>, _: NodeId) -> Result<(), ProvisionError> {
-        Ok(())
+    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
+        let blueprint = self.blueprint(of)?;
+        let done = self.bring(of.id, DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node))?;
+        Ok(Progress::of(done.map(drop), "terraform is deleting the old node's volume"))
     }
 
     /// The next run of Terraform for the cell destroys their machines.

@@ -33,6 +33,8 @@ pub struct Variables {
     /// Nodes that were added to the ones of the blueprint, and nodes of the blueprint that were replaced.
     added: BTreeMap<NodeId, Az>,
     removed: BTreeSet<NodeId>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    kept_volumes: BTreeMap<NodeId, Az>,
 }
 
 /// The machines that one cell should have.
@@ -62,6 +64,7 @@ impl DesiredMachines {
             blueprint_hash: cell.blueprint_hash.clone(),
             added: BTreeMap::new(),
             removed: BTreeSet::new(),
+            kept_volumes: BTreeMap::new(),
         };
         Self { life: cell.created, variables, blueprint: blueprint.canonical(), nodes }.counted(blueprint)
     }
@@ -76,6 +79,13 @@ impl DesiredMachines {
     pub fn without(mut self, blueprint: &Blueprint, node: NodeId) -> Self {
         self.nodes.remove(&node);
         self.counted(blueprint)
+    }
+
+    /// Keeps the volume of the node that the cell is replacing.
+    pub fn keeping_volume(mut self, cell: &Cell) -> Self {
+        let replaced = cell.replacement.iter().filter_map(|one| Some((one.old, one.planned.as_ref()?.az.clone())));
+        self.variables.kept_volumes.extend(replaced);
+        self
     }
 
     pub fn has(&self, node: NodeId) -> bool {

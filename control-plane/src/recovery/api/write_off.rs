@@ -113,7 +113,9 @@ async fn why_alive(cx: &Context, id: &CellId, node: &CellNode) -> Option<String>
     let stop = format!("stop this node if you accept losing its data{}", stop.unwrap_or_default());
     match cx.cells.status(id, node.admin).await {
         Ok(status) if status.cell != *id || status.node != number || status.wiped || status.applied == 0 => None,
-        Ok(_) => Some(format!("node {number} is running and still has data; start the other nodes, or {stop}")),
+        Ok(_) => Some(format!(
+            "node {number} is running and still has data; start the other nodes, run `bulkhead cell recover {id}`, or {stop}"
+        )),
         Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => None,
         // The token may be lost with the cell's files.
         Err(CellError::Token(_)) if is_silent(cx, node).await => None,

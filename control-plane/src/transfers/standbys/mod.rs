@@ -5,7 +5,7 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod endpoints;
-mod plan;
+pub(crate) mod plan;
 mod read;
 pub mod record;
 pub mod task;

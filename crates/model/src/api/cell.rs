@@ -6,6 +6,14 @@
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
 //! | `GET /admin/v1/summary` | – | [`CellSummary`] |
 //! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
+//! | `GET /admin/v1/recovery/index` | – | [`IndexCopy`] |
+//! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
+//! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
+//! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
+//! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
+//! | `PUT /admin/v1/recovery/accounts/{account}` | [`AccountDocument`] | `204`; serves the account again |
+//! | `DELETE /admin/v1/recovery/accounts/{account}` | – | `204`; marks the account as checked |
+//! | `POST /admin/v1/recovery/finish` | – | `204`; idempotent |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
 //! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
@@ -62,6 +70,7 @@ mod lifecycle;
 mod locks;
 mod purge;
 mod queues;
+mod recovery;
 mod rewind;
 mod summary;
 mod users;
@@ -78,6 +87,7 @@ pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANS
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
+pub use recovery::{IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
 pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
     RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
@@ -201,6 +211,16 @@ pub struct CellUsage {
     /// Capacity that small objects take in addition to `bytes`, because they are not coded. `None` in replicated cells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_overhead: Option<u64>,
+    /// `bytes` with shared data counted once, if that differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
+}
+
+impl CellUsage {
+    /// The bytes that count against the cell's capacity, without `replication_overhead`.
+    pub fn occupied_bytes(&self) -> u64 {
+        self.stored_bytes.unwrap_or(self.bytes)
+    }
 }
 
 /// Bytes and objects.

@@ -6,10 +6,11 @@
 
 use super::MemoryStore;
 use crate::{
-    machine::Mutation,
+    machine::{Family, Mutation},
     types::{Entry, LogId, Vote},
 };
 use bulkhead_service::env::Rng;
+use openraft::EntryPayload;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -117,6 +118,20 @@ impl MemoryDisk {
     #[must_use]
     pub fn snapshot(&self) -> Self {
         Self { inner: Arc::new(Mutex::new(self.inner.lock().clone())) }
+    }
+
+    /// Makes lookups of a family's rows fail in the next process, and in the checkpoints that it takes.
+    pub fn damage(&self, family: Family) {
+        self.inner.lock().databases.values_mut().for_each(|contents| contents.medium.damaged = Some(family.index));
+    }
+
+    /// Whether `text` occurs in a durable key or log entry.
+    pub fn contains(&self, text: &[u8]) -> bool {
+        let inner = self.inner.lock();
+        let has_text = |bytes: &[u8]| bytes.windows(text.len()).any(|window| window == text);
+        let families = inner.databases.values().flat_map(|contents| contents.medium.families.values());
+        let is_logged = |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(command) if has_text(&command.0));
+        families.flat_map(BTreeMap::keys).any(|key| has_text(key)) || inner.log.medium.entries.values().any(is_logged)
     }
 
     /// Makes the next sync of the log fail.

@@ -24,6 +24,8 @@ type Map = BTreeMap<Vec<u8>, Bytes>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryStore {
     families: BTreeMap<u8, Map>,
+    /// The family whose rows fail their checksums.
+    damaged: Option<u8>,
     #[serde(skip)]
     empty: Map,
 }
@@ -56,6 +58,11 @@ impl MemoryStore {
         self.len(family) == 0
     }
 
+    /// Fails if the store is damaged.
+    pub(crate) fn verify(&self) -> Result<(), StoreError> {
+        self.damaged.map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
+    }
+
     fn map(&self, family: Family) -> &Map {
         self.families.get(&family.index).unwrap_or(&self.empty)
     }
@@ -63,7 +70,11 @@ impl MemoryStore {
 
 impl Reader for MemoryStore {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.map(family).get(key).cloned())
+        let value = self.map(family).get(key).cloned();
+        if value.is_some() && self.damaged == Some(family.index) {
+            self.verify()?;
+        }
+        Ok(value)
     }
 
     fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {

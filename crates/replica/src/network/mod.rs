@@ -18,6 +18,12 @@ pub(crate) use wire::ProposeAnswer;
 /// The header that names the node a call is meant for, and its life: see [`crate::identity`].
 const TO: &str = "x-bulkhead-to-node";
 
+/// The header with the id of the calling node.
+const FROM: &str = "x-bulkhead-from-node";
+
+/// The status that tells a node that it was [expelled](crate::expulsion).
+const EXPELLED: http::StatusCode = http::StatusCode::GONE;
+
 /// The status with which a node rejects a streamed checkpoint whose contents are damaged.
 const DAMAGED_CHECKPOINT: http::StatusCode = http::StatusCode::UNPROCESSABLE_ENTITY;
 
@@ -30,6 +36,7 @@ pub(crate) mod path {
     pub const SNAPSHOT: &str = "/raft/snapshot";
     pub const CHECKPOINT: &str = "/raft/checkpoint";
     pub const CONDITION: &str = "/raft/condition";
+    pub const DIGESTS: &str = "/raft/digests";
     pub const STATE: &str = "/raft/state";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const HELD_VOTE: &str = "/raft/held-vote";

@@ -1,10 +1,11 @@
 //! The client side: one pooled client for all peers, and errors that say whether a call may have been executed.
 
 use super::{
-    TO, path,
+    EXPELLED, FROM, TO, path,
     wire::{self, WireError},
 };
 use crate::{
+    expulsion::Expulsions,
     identity::{self, Identity},
     limits::{CHECKPOINT_STANDSTILL_MAX, PEER_ANSWER_BYTES_MAX},
     types::Peer,
@@ -39,13 +40,14 @@ pub(crate) enum CallError {
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
     client: Client,
+    pub expulsions: Arc<Expulsions>,
     /// The last term in which this node handed leadership over; 0 for none.
     given_away: Arc<AtomicU64>,
 }
 
 impl Peers {
-    pub fn new(client: Client) -> Self {
-        Self { client, given_away: Arc::default() }
+    pub fn new(client: Client, expulsions: Expulsions) -> Self {
+        Self { client, expulsions: Arc::new(expulsions), given_away: Arc::default() }
     }
 
     /// Records that this node, the leader of `term`, begins to hand over.
@@ -97,7 +99,14 @@ impl Peers {
         body: Body,
         patience: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        self.client.call(self.request(node, peer, path, body)?, patience, PEER_ANSWER_BYTES_MAX).await
+        let response = self.client.call(self.request(node, peer, path, body)?, patience, PEER_ANSWER_BYTES_MAX).await?;
+        if response.status() == EXPELLED {
+            tracing::error!("the group was recovered without this node, which must be replaced");
+            if let Err(error) = self.expulsions.add([self.expulsions.own_id]) {
+                tracing::error!(%error, "cannot record the expulsion on disk");
+            }
+        }
+        Ok(response)
     }
 
     /// Requests a checkpoint of a node's current state, as a stream.
@@ -107,9 +116,13 @@ impl Peers {
     }
 
     fn request(&self, node: u64, peer: &Peer, path: &str, body: Body) -> Result<Request<Body>, ClientError> {
+        if self.expulsions.contains(node) || self.expulsions.contains_self() {
+            return Err(ClientError::Unreachable("a recovery has expelled one of the two nodes".into()));
+        }
         let mut request = self.client.request(Method::POST, peer.addr, path, body)?;
         let to = HeaderValue::try_from(identity::address(node, peer.life)).expect("digits and a slash");
         request.headers_mut().insert(TO, to);
+        request.headers_mut().insert(FROM, self.expulsions.own_id.into());
         Ok(request)
     }
 

@@ -3,11 +3,13 @@
 //! Errors inside consensus are answered with 503 and a reason. Only the answers of `/raft/propose` distinguish more.
 
 use super::{
-    DAMAGED_CHECKPOINT, TO,
+    DAMAGED_CHECKPOINT, EXPELLED, FROM, TO,
     messages::{self, AppendResponse, Candidacy},
     path, wire,
 };
 use crate::{
+    divergence,
+    expulsion::Expulsions,
     identity,
     limits::{FORWARD_DEFAULT, PEER_BODY_BYTES_MAX},
     propose::Leading,
@@ -66,6 +68,7 @@ pub(crate) struct Served {
     pub transfers: Arc<Transfers>,
     pub latencies: Arc<Latencies>,
     pub reports: Arc<Reports>,
+    pub expulsions: Arc<Expulsions>,
     /// This node is about to restart to rebuild its state, so others must not count on its vote.
     pub is_restarting: AtomicBool,
     /// A peer called this node by an earlier life: its data are gone.
@@ -86,9 +89,9 @@ impl Served {
         verify(saved.database(), Purpose::Installation, &self.leading.env).await
     }
 
-    /// Whether this node has lost its data, and must be replaced.
+    /// Whether this node has lost its data or was expelled, and must be replaced.
     pub fn is_wiped(&self) -> bool {
-        self.called_for_earlier_life.load(Ordering::Relaxed)
+        self.called_for_earlier_life.load(Ordering::Relaxed) || self.expulsions.contains_self()
     }
 }
 
@@ -112,6 +115,7 @@ pub(crate) fn router(served: Arc<Served>, token: Option<Token>) -> Router {
         .route(path::SNAPSHOT, post(install))
         .route(path::CHECKPOINT, post(checkpoint))
         .route(path::CONDITION, post(condition))
+        .route(path::DIGESTS, post(digests))
         .route(path::STATE, post(state))
         .route(path::READ_INDEX, post(read_index))
         .route(path::HELD_VOTE, post(held_vote))
@@ -134,7 +138,14 @@ pub(crate) fn router(served: Arc<Served>, token: Option<Token>) -> Router {
 async fn meant_for_this_node(State(node): Node, request: Request, next: Next) -> Response {
     let meant = request.headers().get(TO).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let this = identity::address(node.node, node.life);
+    if node.expulsions.contains_self() {
+        return unavailable("a recovery has expelled this node").into_response();
+    }
     if meant == this {
+        let caller = request.headers().get(FROM).and_then(|value| value.to_str().ok()?.parse().ok());
+        if node.expulsions.contains_caller(caller) {
+            return Refused(EXPELLED, "a recovery has expelled the calling node".into()).into_response();
+        }
         return next.run(request).await;
     }
     let same_node = meant.split_once('/').is_some_and(|(id, _)| id == node.node.to_string());
@@ -246,6 +257,10 @@ async fn condition(State(node): Node, request: Request) -> Result<Bytes, Refused
         Ok::<_, Fatal<TypeConfig>>(Condition { is_damaged: store.damage().is_some(), applied })
     };
     answer(request, report).await
+}
+
+async fn digests(State(node): Node, request: Request) -> Result<Bytes, Refused> {
+    answer(request, |()| async move { Ok::<_, Infallible>(divergence::comparable_digests(&node)) }).await
 }
 
 /// Streams a checkpoint to a node that [rebuilds](crate::rebuild) its state.

@@ -148,7 +148,7 @@ async fn a_receiver_that_falls_silent_is_given_up_long_before_a_transfer_may_tak
     for pieces in [2, usize::MAX] {
         let env = Env::for_tests(1);
         let transfers = Arc::new(Transfers::new(env.clock.clone(), u64::MAX));
-        let peers = Peers::new(Client::over(Arc::new(Silent(pieces)), None));
+        let peers = Peers::new(Client::over(Arc::new(Silent(pieces)), None), Default::default());
         let mut factory = Factory { node: 1, peers, tasks: env.tasks.clone(), transfers };
         let mut link = factory.new_client(2, &Peer::default()).await;
         let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: Arc::clone(&saved) };

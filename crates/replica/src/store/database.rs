@@ -68,7 +68,7 @@ impl Rocks {
         Ok(Self { db, dir: DeleteOnDrop::new(dir), cache, collectors: Collector::all(families), damage })
     }
 
-    /// What a checkpoint of this database has applied. Both have the same files, and so the same damage.
+    /// Reads the applied state of a checkpoint. It shares its files with this database, so damage is recorded here.
     pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
         let failed = |error| self.damage.observe(error);
         let (cache, resources) = (Cache::new_lru_cache(0), Resources::default());

@@ -71,7 +71,7 @@ impl Database {
         }
     }
 
-    /// What a checkpoint of this database has applied. The checkpoint is not changed.
+    /// Reads the applied state of a checkpoint of this database, without changing the checkpoint.
     pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.peek_checkpoint(dir, families),
@@ -79,11 +79,11 @@ impl Database {
         }
     }
 
-    /// `None` for a database in memory.
+    /// `None` for an intact database in memory.
     pub fn damage(&self) -> Option<&DamageRecord> {
         match self {
             Self::Rocks(rocks) => Some(&rocks.damage),
-            Self::Memory(_) => None,
+            Self::Memory(memory) => memory.damage.as_ref(),
         }
     }
 

@@ -6,7 +6,7 @@
 //! ```
 
 use super::{
-    AppliedState,
+    AppliedState, DamageRecord,
     database::{APPLIED, MEMBERSHIP, OWN, VERSION, decode, encode},
     engine::Make,
     files::DeleteOnDrop,
@@ -35,6 +35,8 @@ pub(crate) struct MemoryDatabase {
     number: u64,
     disk: MemoryDisk,
     dir: DeleteOnDrop,
+    /// `None` unless damage was injected, so that other simulated nodes spend no time on looking for it.
+    pub damage: Option<DamageRecord>,
 }
 
 impl MemoryDatabase {
@@ -55,7 +57,8 @@ impl MemoryDatabase {
             }
         };
         let live = disk.found(number).ok_or_else(|| corrupt(format!("database {number} is not on the disk")))?;
-        Ok(Self { live: RwLock::new(Arc::new(live)), number, disk: disk.clone(), dir: DeleteOnDrop::new(dir) })
+        let damage = live.verify().is_err().then(|| DamageRecord::load(&dir)).transpose()?;
+        Ok(Self { live: RwLock::new(Arc::new(live)), number, disk: disk.clone(), dir: DeleteOnDrop::new(dir), damage })
     }
 
     /// Whether `dir` has a checkpoint of a database in memory.
@@ -66,6 +69,11 @@ impl MemoryDatabase {
     /// What a checkpoint in `dir` has applied.
     pub fn peek(dir: &Path) -> Result<AppliedState, StoreError> {
         applied(&load(dir)?)
+    }
+
+    /// Fails if the checkpoint in `dir` is damaged.
+    pub fn verify(dir: &Path) -> Result<(), StoreError> {
+        load(dir)?.verify()
     }
 
     /// The state as it is now.

@@ -36,7 +36,7 @@ pub(crate) enum Purpose {
 /// Verifies the database in `dir` without changing it.
 pub(crate) async fn verify(dir: PathBuf, purpose: Purpose, env: &Env) -> Result<(), VerifyError> {
     if MemoryDatabase::is_in(&dir) {
-        return Ok(());
+        return MemoryDatabase::verify(&dir).map_err(|error| VerifyError::Damaged(error.to_string()));
     }
     let open = move || match purpose {
         Purpose::Installation => Scan::open(&dir, false),

@@ -97,6 +97,21 @@ impl Nine {
         }
     }
 
+    /// Cuts the links between these nodes and the others.
+    fn isolate(&self, ids: &[u64]) {
+        let is_inside = |at: usize| ids.contains(&(at as u64 + 1));
+        let links = (0..9).flat_map(|from| (0..9).map(move |to| (from, to)));
+        self.group.cut(links.filter(|(from, to)| is_inside(*from) != is_inside(*to)));
+    }
+
+    async fn with_promotions(&self, scenario: impl Future<Output = ()>) {
+        let tasks = self.group.nodes.iter().map(|node| node.clone().maintain_voters(3, NEWER));
+        tokio::select! {
+            _ = futures::future::join_all(tasks) => panic!("all nodes have stopped"),
+            () = scenario => {}
+        }
+    }
+
     fn voters(&self) -> Vec<u64> {
         self.node(9).status().voters.iter().map(|node| node.0).collect()
     }
@@ -123,6 +138,54 @@ async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az()
         assert_eq!([10, 11, 12, 13].map(|node| nine.slot(node)), [4, 6, 5, 1].map(Slot::Even));
         nine.group.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
+    let nine = Nine::formed(3, NEWER).await;
+    let scenario = async {
+        nine.isolate(&[4, 5, 6]);
+        sleep(Duration::from_secs(300)).await;
+        assert_eq!(nine.voters(), [1, 4, 7]);
+
+        nine.isolate(&[4, 5]);
+        until("node 6 votes", || (nine.voters() == [1, 6, 7]).then_some(())).await;
+        nine.isolate(&[4, 7]);
+        nine.node(9).propose(put("k", "promoted"), deadline()).await.expect("nodes 1 and 6 are a majority");
+        nine.isolate(&[]);
+        // Simulated time, in which the nodes notice that the others respond again.
+        sleep(Duration::from_secs(5)).await;
+        nine.assert_serves("returned").await;
+    };
+    nine.with_promotions(scenario).await;
+    nine.group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
+    let nine = Nine::formed(3, NEWER).await;
+    let lost = [1, 4, 7];
+    let scenario = async {
+        nine.isolate(&lost);
+        nine.node(1).propose(put("k", "lost"), deadline()).await.expect("the voters reach each other");
+        for survivor in [2, 3, 5, 6, 8, 9] {
+            nine.node(survivor).expel(lost.map(NodeId).into()).await.expect("saved");
+        }
+        let term = nine.node(9).status().term + 1;
+        nine.node(9).recover(term, nine.group.members.clone(), put("recovered", "yes")).await.expect("appended");
+        until("three survivors vote", || (nine.voters() == [2, 5, 9]).then_some(())).await;
+
+        nine.isolate(&[]);
+        for old in lost.map(|id| nine.node(id)) {
+            until("the node knows of its expulsion", || old.status().wiped.then_some(())).await;
+            assert!(old.view(deadline()).await.is_err() && old.propose(put("k", "late"), deadline()).await.is_err());
+        }
+        let view = nine.node(3).view(deadline()).await.expect("the group serves");
+        assert_eq!(["k", "recovered"].map(|key| value(&view, key)), [Some("formed".into()), Some("yes".into())]);
+        assert_eq!(lost.map(|node| nine.slot(node)), lost.map(Slot::Even));
+    };
+    nine.with_promotions(scenario).await;
+    nine.group.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! The steps of a run. They are chosen before it starts, so that a failing run can be repeated with fewer of them.
 
 use super::{
-    features::{self, Action, Actor, endpoints},
+    features::{self, Action, Actor, disasters, endpoints},
     shape::Shape,
 };
 use crate::entropy::mixed;
@@ -79,6 +79,10 @@ pub fn seeds_for_all_pairs() -> u64 {
 pub fn steps(seed: u64) -> Vec<Step> {
     let (rng, all) = (Rng::from_seed(mixed(!seed)), features::actions());
     let step = |at, action| Step { at, action, account: usize::from(rng.below(4) == 0), variant: rng.below(VARIANTS) };
+    if seed >= disasters::FIRST_SEED {
+        let actions = all.iter().filter(|action| disasters::actions_of(seed).contains(&action.name));
+        return actions.map(|action| step(0, *action)).collect();
+    }
     let mut steps = Vec::new();
     // Each run leaves out some actions. Otherwise locks would prevent every purge, for example.
     let mut enabled = Vec::new();

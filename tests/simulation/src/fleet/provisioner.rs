@@ -2,6 +2,7 @@
 
 use super::{
     certificate,
+    features::disasters::faults::hand_over,
     installer::Installer,
     programs::{Cell, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin, data, number, parse, region, write},
     shape::{self, LARGE_CELL_NODES, Shape},
@@ -55,6 +56,8 @@ pub struct Provisioner {
     /// The cell that gets nine nodes. A blueprint of its own would need a certification.
     pub large: Mutex<Option<Cell>>,
     retired: Mutex<BTreeSet<NodeId>>,
+    /// The data disks that the replacement of each node gets.
+    pub salvaged: Mutex<BTreeMap<NodeId, Bays>>,
 }
 
 impl Provisioner {
@@ -62,7 +65,7 @@ impl Provisioner {
         let (cells, large, retired) = Default::default();
         let old_format = if shape.is_old { OLD_FORMAT } else { format::NEWEST };
         let installer = Arc::new(Installer::new(world.clone(), shape.control_planes()[0], old_format));
-        Self { shape, has_endpoints, world, installer, cells, large, retired }
+        Self { shape, has_endpoints, world, installer, cells, large, retired, salvaged: Mutex::default() }
     }
 
     /// The cells whose machines exist.
@@ -107,7 +110,7 @@ impl Provisioner {
         let (data, apis, region) = (data(id), self.shape.apis(), REGIONS[region(cell)]);
         let listen = address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
-        let bays = Bays::new(id as u64, self.shape.data_disks);
+        let bays = self.salvaged.lock().remove(node).unwrap_or_else(|| Bays::new(id as u64, self.shape.data_disks));
         let disks = bays.mount_points();
         let file = parse(&format!(
             "cell = 'c{cell}'
@@ -161,6 +164,11 @@ impl Nodes for Provisioner {
     ) -> Provided<Progress<CellNode>> {
         let blueprint = self.shape.blueprint_of(number(of.id.as_str()));
         let id = spare_host(new.0 as usize);
+        let salvaged = self.salvaged.lock().remove(&old.node);
+        if let Some(bays) = salvaged {
+            hand_over(&bays, new);
+            self.salvaged.lock().insert(new, bays);
+        }
         Ok(Progress::Done(self.start(number(of.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
@@ -187,8 +195,8 @@ impl Nodes for Provisioner {
         Ok(())
     }
 
-    async fn release(&self, _: Of<'_>, _: NodeId) -> Provided<()> {
-        Ok(())
+    async fn release(&self, _: Of<'_>, _: NodeId) -> Provided<Progress<()>> {
+        Ok(Progress::Done(()))
     }
 
     async fn end_given_up(&self, _: Of<'_>) -> Provided<()> {

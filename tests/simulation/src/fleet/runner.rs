@@ -1,7 +1,7 @@
 //! Runs seeds in processes of their own, shrinks one that fails, and reports what the runs have covered.
 
 use super::{
-    features::{self, Actor},
+    features::{self, Actor, disasters},
     plan::{self, Step},
     scenario::Fleet,
     world::{RUNNING, World, elapsed},
@@ -167,6 +167,10 @@ fn all(runs: &[Run]) -> Result<Counts, String> {
 /// Runs a range of seeds. One that is long enough to plan every pair of commands must also have overlapped them all, and applied every rule.
 pub fn seeds(first: u64, count: u64) -> Result<(), String> {
     let counts = all(&seed_order(first, count).map(Run::of).collect::<Vec<_>>())?;
+    if first >= disasters::FIRST_SEED {
+        println!("{count} seeds from {first} on broke no rule: {counts:?}");
+        return Ok(());
+    }
     let count_of = |name: &str| counts.get(name).copied().unwrap_or(0);
     let commands = features::actions().into_iter().filter(|action| action.actor == Actor::Operator);
     let (names, mut gaps): (Vec<_>, _) = (commands.map(|action| action.name).collect(), Vec::new());
@@ -194,6 +198,10 @@ pub fn seeds(first: u64, count: u64) -> Result<(), String> {
 
 pub fn the_fleet_keeps_its_rules_whatever_the_operator_does() -> Result<(), String> {
     seeds(1, plan::seeds_for_all_pairs())
+}
+
+pub fn disaster_seeds(count: u64) -> Result<(), String> {
+    seeds(disasters::FIRST_SEED, count)
 }
 
 pub fn fleet_runs_that_once_failed_pass() -> Result<(), String> {

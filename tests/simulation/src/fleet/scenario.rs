@@ -7,7 +7,7 @@ use super::{
     plan::{ACCOUNTS, Step},
     programs::{self, Program, REGIONS, ROUTERS, WORKERS},
     provisioner::Provisioner,
-    shape::Shape,
+    shape::{DISASTER, Shape},
     tenant::Tenant,
     traffic::Traffic,
     world::{Remote, World, elapsed},
@@ -73,7 +73,11 @@ impl Fleet {
             traffic: Traffic::of(&world.wires),
             provisioner,
             tenants: OnceCell::new(),
-            features: if shape.is_single_cell() { features::of_single_cell() } else { features::all() },
+            features: match shape {
+                _ if shape.is_disaster => features::of_disaster(),
+                _ if shape.is_single_cell() => features::of_single_cell(),
+                _ => features::all(),
+            },
             client: OnceCell::new(),
             parser: bulkhead_cli::Arguments::command().into(),
             history: History { rewriting, ..History::default() }.into(),
@@ -88,6 +92,10 @@ impl Fleet {
             feature.set_up(self).await;
         }
         self.log("# the fleet is set up");
+        // A disaster has its own oracle. The other steps of its run only choose the machines.
+        if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER) {
+            return self.perform(*disaster).await;
+        }
         steps.iter().map(|step| self.perform(*step)).collect::<FuturesUnordered<_>>().count().await;
         self.log("# the faults have ended");
         self.settle_and_check().await;

@@ -23,6 +23,8 @@ pub const INLINE_CAP: &str = "inline-cap";
 /// Scenarios with a single cell of nine nodes, which needs a certificate.
 pub const NEW_CELL: &str = "new-large-cell";
 pub const OLD_CELL: &str = "old-large-cell";
+/// A scenario with a single cell that needs no certificate.
+pub const DISASTER: &str = "disaster";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
@@ -41,6 +43,7 @@ pub struct Shape {
     pub is_old: bool,
     /// The control plane is in the first region, and so may transfer data. Otherwise it is outside both.
     pub has_built_in_worker: bool,
+    pub is_disaster: bool,
     has_packs: bool,
     has_coding: bool,
 }
@@ -57,7 +60,7 @@ impl Shape {
         let (is_large, has_disks) =
             (has(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]), has(&[SEVERAL_DISKS, ERASURE_CODING]));
         Self {
-            cells: if has(&[NEW_CELL, OLD_CELL]) { 1 } else { 4 },
+            cells: if has(&[NEW_CELL, OLD_CELL, DISASTER]) { 1 } else { 4 },
             first_cell_nodes: if is_large { LARGE_CELL_NODES } else { three_if(has_disks || seed % 25 == 12) },
             other_cell_nodes: three_if(seed % 25 == 12),
             control_planes: three_if(seed % 25 == 24),
@@ -67,13 +70,14 @@ impl Shape {
             inline_cap: has(&[INLINE_CAP]).then_some(300),
             is_old: has(&[OLD_CELL]),
             has_built_in_worker: seed % 4 == 3,
+            is_disaster: has(&[DISASTER]),
             has_packs: has(&["put-overlapping", "copy-range"]),
             has_coding: has(&[ERASURE_CODING]),
         }
     }
 
     pub fn is_single_cell(self) -> bool {
-        self.cells == 1
+        self.cells == 1 && !self.is_disaster
     }
 
     /// The hosts with which a cell is stamped.

@@ -245,8 +245,12 @@ impl World {
                 drop(stores.set((node.replica().clone(), node.chunks().clone())));
             }
             drop(open.set(door));
-            restart.notified().await;
-            running.downcast::<Node>().expect("only nodes are restarted").stop(SHUTDOWN_TIMEOUT).await;
+            let node = match running.downcast::<Node>() {
+                Ok(node) => node,
+                Err(_other_program) => return std::future::pending().await,
+            };
+            futures::future::select(pin!(restart.notified()), pin!(node.ended())).await;
+            node.stop(SHUTDOWN_TIMEOUT).await;
             remote.order(move |world| {
                 world.stop(id, Down::Kill);
                 world.start(id);

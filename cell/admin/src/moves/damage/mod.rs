@@ -1,5 +1,6 @@
 //! Handles chunks that are damaged on all nodes of the cell, during repairs and transfers. See [`bulkhead_moves::damage`].
 
+mod ancestors;
 pub mod holders;
 pub mod names;
 
@@ -44,6 +45,10 @@ impl Moves {
             DamageCall::Read(name) => encode(self.read_named(account, name).await),
             DamageCall::Has(name) => encode(self.read_named(account, name).await.map(|chunk| chunk.is_some())),
             DamageCall::Inspect { from } => encode(self.inspect(account, from).await),
+            DamageCall::Verify { from } => encode(self.verify(account, from).await),
+            DamageCall::Ancestors { id } => encode(self.ancestor_chunks(account, id).await),
+            DamageCall::Extract { id, name, chunk } => encode(self.extract(account, id, &name, chunk).await),
+            DamageCall::Reassemble { id, extracts } => encode(self.reassemble(account, id, &extracts).await),
             DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
             DamageCall::FindBodies { page, names } => encode(find_bodies(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {

@@ -4,12 +4,15 @@ use crate::moves::{export::Parcel, origins, spill};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    copy, format,
+    copy,
+    encryption::stored_bytes,
+    format,
     keys::{self, buckets, objects, parts, replays, uploads, versions, within},
+    manifest::Source,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
     undo::{Before, Item, OBJECT},
 };
-use bulkhead_cell_ops::version_id;
+use bulkhead_cell_ops::{encryption::blocks::ChunkPlace, version_id};
 use bulkhead_model::AccountId;
 use bulkhead_moves::damage::ChunkName;
 use bulkhead_replica::{Family, Reader, StoreError};
@@ -119,6 +122,12 @@ pub fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<
         }
     }
     Ok(found)
+}
+
+/// The name of a chunk of an encrypted blob, which is found under any key.
+pub fn of_source(source: Source, chunk: ChunkPlace) -> ChunkName {
+    let blob = encrypted(&source.segment, source.origin).identity;
+    ChunkName { bucket: String::new(), key: String::new(), blob, index: chunk.index, len: stored_bytes(chunk.len) }
 }
 
 /// The ciphertext of a blob depends on its origin, which is the same in all cells.

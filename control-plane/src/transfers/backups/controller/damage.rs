@@ -26,7 +26,10 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
-use futures::{FutureExt as _, future::try_join_all};
+use futures::{
+    FutureExt as _,
+    future::{try_join, try_join_all},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -61,22 +64,30 @@ impl Controller for RepairObjects {
     const IS_WOKEN: bool = false;
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss {
+    Certain,
+    /// A disk or node that is away may have the chunk, so it is repaired if possible, but never given up.
+    Possible,
+}
+
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.
 async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
     let (now, target) = (cx.env.clock.now(), read::backups::plan(&cx.directory.local_view())?.target);
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for chunk in lost_chunks(cx).await? {
+    for (loss, chunk) in unreadable_chunks(cx).await? {
         if is_due || !chunk.object.is_unrecoverable {
-            work.entry((chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
+            work.entry((loss, chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
         }
     }
     if is_due {
         *searched = Some((now, target));
     }
-    for ((account, cell), mut chunks) in work {
+    for ((loss, account, cell), mut chunks) in work {
+        chunks.sort_by_key(|chunk| chunk.id);
         chunks.dedup_by_key(|chunk| chunk.id);
-        if let Err(error) = repair(cx, account, &cell, chunks).await {
+        if let Err(error) = repair(cx, account, &cell, loss, chunks).await {
             tracing::warn!(%account, %cell, %error, "the search for intact copies of damaged objects will be retried");
         }
     }
@@ -84,15 +95,24 @@ async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>
 }
 
 /// Asks only the cells whose summaries do not rule out lost chunks.
-async fn lost_chunks(cx: &Context) -> Result<Vec<LostChunk>, BackupError> {
+async fn unreadable_chunks(cx: &Context) -> Result<Vec<(Loss, LostChunk)>, BackupError> {
     let (cells, mut calls) = (cx.directory.local_cells()?, Vec::new());
     for (id, record) in cells.iter() {
         let is_in_service = cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
         if is_in_service && cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()) {
-            calls.push(cx.cells.lost_chunks(id, &record.nodes));
+            calls.push(try_join(
+                cx.cells.lost_chunks(id, &record.nodes),
+                cx.cells.unavailable_chunks(id, &record.nodes),
+            ));
         }
     }
-    Ok(try_join_all(calls).await?.concat())
+
+    let mut chunks = Vec::new();
+    for (lost, unavailable) in try_join_all(calls).await? {
+        chunks.extend(lost.into_iter().map(|chunk| (Loss::Certain, chunk)));
+        chunks.extend(unavailable.into_iter().map(|chunk| (Loss::Possible, chunk)));
+    }
+    Ok(chunks)
 }
 
 /// The cells that may have data of an account.
@@ -106,7 +126,13 @@ fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, St
 }
 
 /// Searches all sources for the lost chunks of one account in one cell, and tells the cell's nodes the result.
-async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
+async fn repair(
+    cx: &Context,
+    account: AccountId,
+    cell: &CellId,
+    loss: Loss,
+    chunks: Vec<LostChunk>,
+) -> Result<(), BackupError> {
     let Some(link) = cx.cells.link(cell, account).await? else { return Ok(()) };
     let (cells, target) = {
         let view = cx.directory.view().await?;
@@ -125,7 +151,8 @@ async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<Los
         searched = searched.and(in_backups.await);
     }
     let Repair { lost, repaired, .. } = repair;
-    let unrecoverable = lost.iter().filter(|_| searched.is_ok()).map(|chunk| chunk.id).collect();
+    let unrecoverable =
+        lost.iter().filter(|_| searched.is_ok() && loss == Loss::Certain).map(|chunk| chunk.id).collect();
     // A node that misses this still reports the chunk, or finds it lost later.
     link.call_all::<()>(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
     if lost.is_empty() { Ok(()) } else { searched }

@@ -40,6 +40,7 @@ use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Holdings, Proof, Status, Terms},
+    damage::DamageCall,
     kept, standby,
     ticket::Grant,
 };
@@ -327,13 +328,29 @@ async fn compare(
     Ok(taken)
 }
 
-/// Has the cell read all bytes of the copy.
+/// Has the cell read all chunks of the copy, and then decrypt its objects.
 async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
     while let Some(next) = kept::inspect(link, from, &pace(cx)).await?.next {
         from = Some(next);
     }
-    Ok(())
+
+    let mut from = None;
+    loop {
+        let started_at = cx.env.clock.now();
+        let (next, bytes): (Option<_>, u64) = match link.call(&Call::Damage(DamageCall::Verify { from })).await {
+            Err(failure) if failure.is_unreadable() => {
+                tracing::warn!(cell = %link.cell, "the drill decrypts nothing, because the cell runs an older build");
+                return Ok(());
+            }
+            result => result?,
+        };
+        if next.is_none() {
+            return Ok(());
+        }
+        from = next;
+        tokio::time::sleep_until(started_at + pace(cx).of(bytes)).await;
+    }
 }
 
 async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {

@@ -83,7 +83,7 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
     names::adopt(cx, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
     // Suspension, quota, limits and disabled keys may have changed since they were copied.
     deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient)?;
-    names::release(cx, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
+    names::release(cx, target, target.call(&Call::Holdings).await?, (claims, record.began)).await.map_err(transient)?;
     let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());
     propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
 }

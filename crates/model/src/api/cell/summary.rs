@@ -29,6 +29,8 @@ pub struct NodeSummary {
     #[serde(default)]
     pub index_damage: Option<String>,
     #[serde(default)]
+    pub recovery: Option<super::IndexRecovery>,
+    #[serde(default)]
     pub requests: Vec<RequestCounts>,
 }
 

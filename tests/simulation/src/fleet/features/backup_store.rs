@@ -16,8 +16,10 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_model::FleetId;
+use bulkhead_service::env::Rng;
+use bytes::Bytes;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 const PORT: u16 = 9_000;
 
@@ -27,7 +29,30 @@ pub struct BackupStore {
     flaky: Flaky,
 }
 
+/// Direct access to the files with the data of the backups.
+#[derive(Default)]
+pub struct Packs(Arc<Mutex<s3::S3>>);
+
+impl Packs {
+    pub fn read(&self) -> BTreeSet<Bytes> {
+        self.0.lock().files.iter().filter(|(name, _)| name.ends_with(".pack")).map(|(_, bytes)| bytes.clone()).collect()
+    }
+
+    /// Overwrites one pack in four with zeros.
+    pub fn damage_some(&self, rng: &Rng) {
+        for (name, bytes) in &mut self.0.lock().files {
+            if name.ends_with(".pack") && rng.below(4) == 0 {
+                *bytes = vec![0; bytes.len()].into();
+            }
+        }
+    }
+}
+
 impl BackupStore {
+    pub fn packs(&self) -> Packs {
+        Packs(Arc::clone(&self.store))
+    }
+
     async fn fail_once(&self, fleet: &Fleet, account: usize) {
         let request = &*format!("PUT /b/{}", fleet.id(account)).leak();
         for (status, code) in

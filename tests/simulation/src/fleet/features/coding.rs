@@ -104,7 +104,7 @@ fn has_intact_coded_cell(fleet: &Fleet) -> bool {
 }
 
 /// Lets time pass until coding has finished, and returns the number of coded blobs.
-async fn finish(fleet: &Fleet) -> Result<u64, String> {
+pub async fn finish(fleet: &Fleet) -> Result<u64, String> {
     let finished = fleet.within(FINISHED_MS, async || {
         fleet.jump(JUMP_MS).await;
         fleet.sleep(3_500).await;

@@ -14,6 +14,7 @@ mod backups;
 mod cells;
 mod coding;
 mod damage;
+pub mod disasters;
 mod disks;
 pub mod endpoints;
 mod health;
@@ -69,6 +70,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(leaks::Leaks),
         Box::new(coding::Replacement),
         Box::new(workers::Workers),
+        Box::<disasters::Disasters>::default(),
     ]
 }
 
@@ -81,6 +83,19 @@ pub fn of_single_cell() -> Vec<Box<dyn Feature>> {
         Box::new(accounts::Accounts),
         Box::<disks::Disks>::default(),
         Box::new(health::Health),
+    ]
+}
+
+/// The features that set up a disaster.
+pub fn of_disaster() -> Vec<Box<dyn Feature>> {
+    let store = backup_store::BackupStore::default();
+    vec![
+        Box::<root_keys::RootKeys>::default(),
+        Box::new(cells::Cells),
+        Box::new(accounts::Accounts),
+        Box::new(objects::Objects),
+        Box::new(disasters::Disasters(store.packs())),
+        Box::new(store),
     ]
 }
 
@@ -200,6 +215,7 @@ pub enum Rule {
     Placed,
     Coded,
     Resident,
+    Recovered,
 }
 
 impl fmt::Display for Rule {
@@ -220,6 +236,7 @@ impl fmt::Display for Rule {
             Self::Placed => "replacements and upgrades move no chunks or votes between surviving nodes",
             Self::Coded => "every large blob ends up as shards on separate disks, without copies",
             Self::Resident => "an account's data passes only through its allowed regions",
+            Self::Recovered => "exactly the objects whose bytes survive a disaster are recovered",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

@@ -13,16 +13,16 @@ use crate::{
             recovery::{AdoptedBucket, adopted},
         },
         read,
-        record::{KeyState, moves::MoveRecord},
+        record::KeyState,
     },
     limits::ADOPTED_BUCKETS,
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
     api::cell::{ClaimSettled, SettleClaim},
 };
 use bulkhead_moves::{
-    Link, Step,
+    Link,
     call::{Call, Holdings},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -91,10 +91,15 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
     Ok((steps, conflicts))
 }
 
-/// Frees the bucket names and access keys that never reached the standby.
-pub async fn release(cx: &Context, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
+/// Frees the bucket names and access keys that the cell lacks, of those up to the claim and time in `cutoff`.
+pub async fn release(
+    cx: &Context,
+    target: &Link,
+    held: Holdings,
+    cutoff: (ClaimId, Timestamp),
+) -> Result<(), CellError> {
     let account = target.account;
-    let (keys, names) = lacking(cx, account, &held, record).await?;
+    let (keys, names) = lacking(cx, account, &held, cutoff).await?;
     for key in keys {
         cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     }
@@ -109,20 +114,19 @@ pub async fn release(cx: &Context, target: &Link, held: Holdings, record: &MoveR
 
 type Lacking = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 
-/// Keys and names from before the failover that the cell does not have.
+/// Keys and names up to the cutoff that the cell does not have.
 async fn lacking(
     cx: &Context,
     account: AccountId,
     held: &Holdings,
-    record: &MoveRecord,
+    (claims, began): (ClaimId, Timestamp),
 ) -> Result<Lacking, DirectoryError> {
     let (view, mut keys, mut names) = (cx.directory.view().await?, Vec::new(), Vec::new());
-    let (Some(known), Step::Switched { claims }) = (read::account(&view, account)?, &record.state.step) else {
+    let Some(known) = read::account(&view, account)? else {
         return Ok((keys, names));
     };
     for key in known.keys.into_iter().filter(|key| !held.account.keys.contains(key)) {
-        if read::key(&view, &key)?.is_some_and(|known| known.state == KeyState::Active && known.created <= record.began)
-        {
+        if read::key(&view, &key)?.is_some_and(|known| known.state == KeyState::Active && known.created <= began) {
             keys.push(key);
         }
     }
@@ -130,7 +134,7 @@ async fn lacking(
     if known.buckets != held.buckets.len() as u64 {
         read::each_bucket(&view, |name, bucket| {
             let named = (name, bucket.claim);
-            if bucket.account == account && bucket.claim <= *claims && !held.buckets.contains(&named) {
+            if bucket.account == account && bucket.claim <= claims && !held.buckets.contains(&named) {
                 names.push(named);
             }
         })?;

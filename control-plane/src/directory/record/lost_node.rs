@@ -1,4 +1,4 @@
-//! Records used only by the `cells` module. The cell record itself is in [`crate::directory::record`].
+//! The last node of a cell that was declared lost.
 
 use crate::directory::format::V12;
 use bulkhead_model::Timestamp;

@@ -1,0 +1,49 @@
+//! The records and commands of format 15.
+
+use super::{Lines, blob};
+use crate::{
+    cell_recovery::{KeptEpochs, RecoveryCommand, RecoveryRecord, UncheckedRecord},
+    command::{Command, Envelope},
+    keys,
+    manifest::Source,
+    record::Segment,
+    relocation::{Ancestry, Ranges},
+};
+use bulkhead_model::{
+    AccountId, NodeId, Timestamp,
+    api::cell::{IndexRecovery, UncheckedAccount},
+};
+
+#[test]
+fn format_15_has_the_bytes_it_was_released_with() {
+    let mut lines = Lines(Vec::new());
+    let at = Timestamp(3);
+    let account = AccountId::new(AccountId::FIRST).expect("in range");
+    let recovery = IndexRecovery { at, last_change: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
+    lines.add("Recovery", &RecoveryRecord(recovery));
+    lines.add("Unchecked", &UncheckedRecord(UncheckedAccount { account, feed_end: 5, followers: vec!["a".into()] }));
+    lines.add("KeptEpochs", &KeptEpochs { epochs: 6..7, until: at });
+
+    let mut kept = Ranges::default();
+    kept.add(1..2);
+    let source = Source { segment: Segment { blob: blob(), len: 5, chunk_bytes: 8 }, origin: blob(), pieces: 9 };
+    lines.add("Ancestry", &Ancestry(vec![(source, kept)]));
+
+    for (name, command) in [
+        ("Begin", RecoveryCommand::Begin { at, expelled: vec![NodeId(4)] }),
+        ("Checked", RecoveryCommand::Checked { account }),
+        ("Finish", RecoveryCommand::Finish),
+    ] {
+        let command = Command::Recovery(command);
+        lines
+            .add(&format!("Command.{name}"), &Envelope { time: at, request: None, routed: None, cause: None, command });
+    }
+    let keys = [
+        keys::meta::recovery().key,
+        keys::meta::kept_epochs().key,
+        keys::meta::unchecked(account).key,
+        keys::sharing::ancestry(blob()).key,
+    ];
+    lines.0.extend(keys.map(|key| format!("Key {}", hex::encode(key))));
+    assert_eq!(lines.0, include_str!("v15.txt").lines().collect::<Vec<_>>());
+}

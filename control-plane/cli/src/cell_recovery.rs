@@ -1,0 +1,84 @@
+//! `bulkhead cell recover`: forms a cell again from its newest surviving index.
+
+use super::{CliError, Connection, Output, operation::Wait, output::time, question::TypedName};
+use crate::endpoints::cell_recovery;
+use bulkhead_api::{CellRecovery, CellRecoveryPlan};
+use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
+use bulkhead_model::{CellId, NodeId};
+use bulkhead_service::env::Clock;
+use std::time::Duration;
+
+/// Starts a recovery if the cell needs one, and waits for the cell's latest recovery.
+pub async fn run(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
+    if let Some(plan) = api.call(cell_recovery::PLAN.of(&cell)).await? {
+        name.demand(&warning(cell, &plan), cell.as_str())?;
+        let plan = api.send(cell_recovery::BEGIN.of(&cell), &plan).await?;
+        if wait.wait == 0 {
+            return Ok(Output::new(
+                format!("Started the recovery of cell {cell}. Repeat the command for its result.\n"),
+                &plan,
+            ));
+        }
+    }
+
+    let clock = Clock::system();
+    let deadline = clock.now() + Duration::from_secs(wait.wait);
+    loop {
+        let timeout = match api.call(cell_recovery::SHOW.of(&cell)).await {
+            Ok(None) => {
+                let why = format!("cell {cell} needs no recovery, because a majority of its voters have their data");
+                return Err(CliError::Refused(why));
+            }
+            Ok(Some(recovery)) if recovery.is_finished || !recovery.blocked.is_empty() => {
+                let text = summary(cell, &recovery);
+                return Ok(Output::new(text, &recovery).ending_with(u8::from(!recovery.is_finished)));
+            }
+            Ok(Some(_)) => wait.timed_out("the recovery", "`bulkhead control-plane jobs`"),
+            // The cell cannot respond until it has elected a leader.
+            Err(error) => error,
+        };
+        if clock.now() >= deadline {
+            return Err(timeout);
+        }
+        clock.pause(RECONCILE_INTERVAL).await;
+    }
+}
+
+fn names(cell: &CellId, nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| format!("{cell}-{node}")).collect::<Vec<_>>().join(" ")
+}
+
+fn warning(cell: &CellId, plan: &CellRecoveryPlan) -> String {
+    format!(
+        "This recovers cell {cell} from the index of node {cell}-{}.\n\
+         Changes after {} may be lost, including deletions and changes to tenants' users and policies.\n\
+         These nodes can never rejoin the cell: {}\n\
+         If one of them still has its index, start it instead. By continuing, you confirm that none of them is \
+         serving clients.",
+        plan.source,
+        time(plan.last_change),
+        names(cell, &plan.expelled)
+    )
+}
+
+fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
+    let mut lines = vec![
+        format!(
+            "Cell {cell} was recovered at {}. Changes after {} may be missing.",
+            time(recovery.at),
+            time(recovery.last_change)
+        ),
+        "The recovery has paused lifecycle rules; see `bulkhead account timers`.".to_owned(),
+    ];
+    for (account, at) in &recovery.newer_backups {
+        lines.push(format!("Account {account} has a backup from {}, which may contain missing objects.", time(*at)));
+    }
+    for blocked in &recovery.blocked {
+        lines.push(format!("Account {} is out of service, because {}.", blocked.account_id, blocked.why));
+    }
+    if !recovery.nodes_to_replace.is_empty() {
+        let nodes = names(cell, &recovery.nodes_to_replace);
+        lines.push(format!("To restore redundancy, run `bulkhead node replace {nodes} --lost`."));
+    }
+    lines.join("\n") + "\n"
+}

@@ -1,0 +1,87 @@
+//! Finishes the recoveries of cells: checks their accounts, and informs expelled nodes that return.
+
+use super::plan::accounts::{self, CheckError, Verdict};
+use crate::{
+    cell_client::summary::CellReport,
+    context::{Context, controller::Controller},
+    directory::record::Cell,
+    limits::{ACCOUNTS_CHECKED_AT_ONCE, RECONCILE_INTERVAL},
+};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::cell::{IndexRecovery, UncheckedAccount},
+};
+use bulkhead_service::jobs::Job;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use std::time::Duration;
+
+pub struct FinishCellRecoveries(pub Context);
+
+impl Job for FinishCellRecoveries {
+    const NAME: &'static str = "cell recoveries";
+    type Error = CheckError;
+
+    async fn step(&mut self) -> Result<Duration, CheckError> {
+        let cx = &self.0;
+        let mut result = Ok(());
+        for (id, cell) in cx.directory.local_cells()?.iter() {
+            let Some(report) = cx.watch.report(id) else { continue };
+            let Some(recovery) = report.recovery() else { continue };
+            result = result.and(inform_expelled(cx, (id, cell), &report, recovery).await);
+            if !recovery.is_finished {
+                result = result.and(check_accounts(cx, id, recovery.at).boxed().await);
+            }
+        }
+        result.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for FinishCellRecoveries {
+    /// The directory's own recovery waits for this one.
+    const RUNS_ON_HOLD: bool = true;
+}
+
+/// An expelled node normally learns that from a survivor, but may reach none of them.
+async fn inform_expelled(
+    cx: &Context,
+    (id, cell): (&CellId, &Cell),
+    report: &CellReport,
+    recovery: &IndexRecovery,
+) -> Result<(), CheckError> {
+    for node in &cell.nodes {
+        let mut statuses = report.nodes.iter().flat_map(|answer| &answer.status);
+        if recovery.expelled.contains(&node.node) && statuses.any(|status| status.node == node.node && !status.wiped) {
+            cx.cells.expel(id, node.admin, &[node.node]).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn check_accounts(cx: &Context, cell: &CellId, recovered_at: Timestamp) -> Result<(), CheckError> {
+    let pending = accounts::pending(cx, cell).await?;
+    let checks = stream::iter(pending).map(|unchecked| check(cx, cell, unchecked, recovered_at).boxed());
+    let results: Vec<_> = checks.buffer_unordered(ACCOUNTS_CHECKED_AT_ONCE).collect().await;
+    if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
+        cx.cells.finish_recovery(cell).await?;
+    }
+    Ok(())
+}
+
+/// Returns false if the account is blocked.
+async fn check(
+    cx: &Context,
+    cell: &CellId,
+    unchecked: UncheckedAccount,
+    recovered_at: Timestamp,
+) -> Result<bool, CheckError> {
+    match accounts::judge(cx, cell, &unchecked).await? {
+        Verdict::Blocked(_) => return Ok(false),
+        Verdict::IncompleteArrival(arrival) => {
+            return accounts::end_arrival(cx, unchecked.account, &arrival).await.map(|()| false);
+        }
+        Verdict::Leave => {}
+        Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovered_at).await?,
+    }
+    cx.cells.mark_checked(cell, unchecked.account).await?;
+    Ok(true)
+}

@@ -1,0 +1,13 @@
+//! Endpoint definitions shared by the server and the CLI.
+
+use crate::http::endpoint::Endpoint;
+use bulkhead_api::{CellRecovery, CellRecoveryPlan};
+
+pub const PLAN: Endpoint<(), Option<CellRecoveryPlan>, 1> = Endpoint::get(
+    "/v1/cells/{cell}/recovery/plan",
+    "Show how the cell would be recovered. Null if a majority of its voters have their data.",
+);
+pub const BEGIN: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
+    Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.").admin().status(202);
+pub const SHOW: Endpoint<(), Option<CellRecovery>, 1> =
+    Endpoint::get("/v1/cells/{cell}/recovery", "Show the cell's latest recovery. Null if it has had none.");

@@ -1,0 +1,178 @@
+//! Checks the accounts of a recovered cell against the directory and their copies, and returns them to service.
+
+use crate::{
+    accounts::plan::deliver,
+    cell_client::CellError,
+    context::Context,
+    directory::{
+        DirectoryError, read,
+        record::moves::{CopyState, Purpose},
+        rules::account::is_settled,
+    },
+    transfers::{moves, standbys::plan::names},
+};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::cell::UncheckedAccount};
+use bulkhead_moves::{
+    Event, Link, Move, Order, Presence, Step,
+    call::{Call, Failure, Holdings, Terms},
+};
+use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    Cell(#[from] CellError),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Transfer(#[from] Failure),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The cell serves the account at this epoch.
+    Serve(Epoch),
+    /// The account stays as it is. It belongs to another cell, or a move or the directory's recovery will activate it.
+    Leave,
+    /// The account was moving here, and the index lacks some of it.
+    IncompleteArrival(Move),
+    /// The account waits for an operator, for this reason.
+    Blocked(String),
+}
+
+/// The accounts that the cell has marked as unchecked, and those that it should have but lacks.
+pub async fn pending(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, CheckError> {
+    let view = cx.directory.view().await?;
+    let home = cell.clone();
+    let read_expected = move || {
+        let mut expected = BTreeSet::new();
+        read::each_account(&view, |id, account| {
+            expected.extend((account.cell == home && is_settled(account.state)).then_some(id));
+        })?;
+        // A directory on hold may list accounts that have since been moved or deleted.
+        Ok(if read::is_on_hold(&view)? { BTreeSet::new() } else { expected })
+    };
+    let mut missing = cx.directory.long_read(read_expected).await?;
+
+    let mut pending = cx.cells.unchecked_accounts(cell).await?;
+    let held = cx.cells.held_accounts(cell).await?;
+    for account in pending.iter().map(|unchecked| unchecked.account).chain(held.iter().map(|held| held.account)) {
+        missing.remove(&account);
+    }
+    pending.extend(missing.into_iter().map(|account| UncheckedAccount { account, feed_end: 0, followers: Vec::new() }));
+    Ok(pending)
+}
+
+async fn link(cx: &Context, cell: &CellId, account: AccountId) -> Result<Link, CheckError> {
+    Ok(cx.cells.link(cell, account).await?.ok_or_else(|| Failure::Permanent(format!("cell {cell} was written off")))?)
+}
+
+/// Decides about one account, and changes nothing.
+pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) -> Result<Verdict, CheckError> {
+    let account = unchecked.account;
+    let status = link(cx, cell, account).await?.status().await?;
+    let view = cx.directory.view().await?;
+    let Some(record) = read::account(&view, account)? else { return Ok(Verdict::Leave) };
+    let running = read::moves::running(&view, account)?.map(|running| running.state);
+    let (home, epoch) = running.as_ref().map_or((&record.cell, record.epoch), |running| running.home());
+    let arrival = running.as_ref().filter(|running| matches!(running.step, Step::Switched { .. }));
+
+    match (status.presence, arrival) {
+        _ if home != cell => return Ok(Verdict::Leave),
+        (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
+        (Presence::Fenced { epoch: own }, _) if own > epoch => return Ok(Verdict::Leave),
+        (Presence::Copy { .. } | Presence::Absent { .. }, Some(arrival)) => {
+            return judge_arrival(cx, account, arrival, status.read_to).await;
+        }
+        (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::Leave),
+        (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }, _) => {}
+    }
+
+    // Positions in the feed can be compared only if the index has seen the account's last change of epoch.
+    let has_current_feed = status.presence == Presence::Fenced { epoch: record.epoch };
+    for (other, copy) in read::moves::copies(&view, account)? {
+        let is_relevant = copy.state == CopyState::Following || !has_current_feed && copy.state == CopyState::Stale;
+        let Some(link) = cx.cells.link(&other, account).await?.filter(|_| is_relevant) else { continue };
+        let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
+        let finding = match link.status().await {
+            Ok(status) if is_comparable && status.read_to <= Some(unchecked.feed_end) => continue,
+            Ok(_) if is_comparable => "is newer than the recovered cell",
+            Ok(_) => "may be newer than the recovered cell",
+            Err(_) => "does not respond, and may be newer than the recovered cell",
+        };
+        let discard = match copy.standby {
+            Some(_) => format!("standby remove {account} {other}"),
+            None => format!("moves release {account} --force"),
+        };
+        return Ok(Verdict::Blocked(format!(
+            "its copy in cell {other} {finding}. To use that copy, run `bulkhead account failover {account} --to \
+             {other} --force`. To discard it, run `bulkhead account {discard}`"
+        )));
+    }
+    Ok(Verdict::Serve(epoch))
+}
+
+/// A move was decided, but the index has not activated the copy. A source that is still fenced has all of the account.
+async fn judge_arrival(
+    cx: &Context,
+    account: AccountId,
+    arrival: &Move,
+    read_to: Option<u64>,
+) -> Result<Verdict, CheckError> {
+    let running = read::moves::running(&cx.directory.local_view(), account)?;
+    let from = &arrival.from;
+    let is_failover = running.is_some_and(|running| running.purpose == Purpose::Failover);
+    let Some(source) = cx.cells.link(from, account).await?.filter(|_| !is_failover) else { return Ok(Verdict::Leave) };
+    Ok(match source.status().await {
+        Ok(status) if matches!(status.presence, Presence::Fenced { .. }) && read_to == Some(status.feed_end) => {
+            Verdict::Leave
+        }
+        Ok(_) => Verdict::IncompleteArrival(arrival.clone()),
+        Err(_) => Verdict::Blocked(format!("it was moving here from cell {from}, which does not respond")),
+    })
+}
+
+/// Ends a move without activating its target. The source becomes a kept copy, to which the account can fail over.
+pub async fn end_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
+    link(cx, &arrival.from, account).await?.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
+    moves::plan::record(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
+    Ok(())
+}
+
+/// Serves the account with the directory's restrictions, and makes its keys and bucket names agree with the directory.
+pub async fn serve(
+    cx: &Context,
+    cell: &CellId,
+    account: AccountId,
+    epoch: Epoch,
+    recovered_at: Timestamp,
+) -> Result<(), CheckError> {
+    let link = link(cx, cell, account).await?;
+    let held_keys = match link.status().await?.presence {
+        Presence::Absent { .. } => Vec::new(),
+        Presence::Serving { .. } | Presence::Fenced { .. } | Presence::Copy { .. } => {
+            link.call::<Holdings>(&Call::Holdings).await?.account.keys
+        }
+    };
+
+    let view = cx.directory.view().await?;
+    let record = read::account(&view, account)?.filter(|record| record.cell == *cell);
+    let record = record.ok_or_else(|| Failure::Transient("the account has left the cell".into()))?;
+    let mut document = deliver::document(&view, &record, None)?;
+    document.epoch = epoch;
+    for key in held_keys {
+        if read::tombstones::is_key_deleted(&view, account, &key)? {
+            document.deleted_keys.push(key);
+        }
+    }
+    let last_claim = read::meta(&view)?.last_claim;
+    drop(view);
+    cx.cells.resume_account(cell, account, &document).await?;
+
+    let held = link.call(&Call::Holdings).await?;
+    names::adopt(cx, cell, &held).await?;
+    Ok(names::release(cx, &link, held, (last_claim, recovered_at)).await?)
+}

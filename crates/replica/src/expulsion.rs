@@ -1,0 +1,57 @@
+//! The nodes that a [recovery](crate::recovery) has expelled from the group.
+//!
+//! A survivor neither calls these nodes nor accepts their calls. A node that learns of its own expulsion does the same
+//! with all others, so it can never again vote, lead or confirm a read.
+
+use crate::store::files;
+use parking_lot::RwLock;
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// The ids of the nodes, one on each line.
+const FILE: &str = "EXPELLED";
+
+#[derive(Debug, Default)]
+pub(crate) struct Expulsions {
+    pub own_id: u64,
+    path: PathBuf,
+    nodes: RwLock<BTreeSet<u64>>,
+}
+
+impl Expulsions {
+    pub fn load(dir: &Path, own_id: u64) -> io::Result<Self> {
+        let path = dir.join(FILE);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                String::new()
+            }
+            text => text?,
+        };
+        let nodes = text.lines().map(str::parse).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        Ok(Self { own_id, path, nodes: RwLock::new(nodes) })
+    }
+
+    /// Takes effect at once, and blocks until the change is durable.
+    pub fn add(&self, new: impl IntoIterator<Item = u64>) -> io::Result<()> {
+        let mut nodes = self.nodes.write();
+        nodes.extend(new);
+        let lines: Vec<_> = nodes.iter().map(|node| format!("{node}\n")).collect();
+        files::replace(&self.path, lines.concat().as_bytes())
+    }
+
+    pub fn contains(&self, node: u64) -> bool {
+        self.nodes.read().contains(&node)
+    }
+
+    pub fn contains_self(&self) -> bool {
+        self.contains(self.own_id)
+    }
+
+    /// Older builds do not identify themselves, and cannot be members of a recovered group.
+    pub fn contains_caller(&self, caller: Option<u64>) -> bool {
+        caller.map_or_else(|| !self.nodes.read().is_empty(), |caller| self.contains(caller))
+    }
+}
