@@ -83,6 +83,8 @@ async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
         ok(())
     } else if let Call::Damage(DamageCall::FindBodies { .. }) = call {
         call::encode(&Err::<(), _>(Failure::Permanent("unknown call".into())))
+    } else if let Call::Damage(DamageCall::Ancestors { .. }) = call {
+        ok(Vec::<()>::new())
     } else if let Call::Damage(DamageCall::FindInPage { names, .. }) = call {
         ok(names.iter().map(|name| name.blob.parse().ok()).collect::<Vec<Option<u128>>>())
     } else if let Call::Damage(DamageCall::Write { .. }) = call {
