@@ -77,6 +77,10 @@ impl Cells {
         Ok(self.keys_of(cell).await?.is_some())
     }
 
+    pub fn forget_keys(&self, cell: &CellId) {
+        self.keys.lock().remove(cell);
+    }
+
     async fn pair(&self, cell: &CellId, peer: Option<&CellId>) -> Result<Option<(Keys, Option<PublicKey>)>, Failure> {
         let Some(own) = self.keys_of(cell).await.map_err(transient)? else { return Ok(None) };
         let Some(peer) = peer else { return Ok(Some((own, None))) };

@@ -58,6 +58,8 @@ async fn inform_expelled(
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovered_at: Timestamp) -> Result<(), CheckError> {
+    // The cell creates another key pair if the surviving index lacks one.
+    cx.cells.forget_keys(cell);
     let pending = accounts::pending(cx, cell).await?;
     let checks = stream::iter(pending).map(|unchecked| check(cx, cell, unchecked, recovered_at).boxed());
     let results: Vec<_> = checks.buffer_unordered(ACCOUNTS_CHECKED_AT_ONCE).collect().await;
@@ -78,6 +80,9 @@ async fn check(
         Verdict::Blocked(_) => return Ok(false),
         Verdict::IncompleteArrival(arrival) => {
             return accounts::end_arrival(cx, unchecked.account, &arrival).await.map(|()| false);
+        }
+        Verdict::Departed(epoch) => {
+            return accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await.map(|()| true);
         }
         Verdict::Leave => {}
         Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovered_at).await?,

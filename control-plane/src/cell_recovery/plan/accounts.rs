@@ -6,10 +6,13 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{CopyState, Purpose},
+        record::moves::{CopyState, Phase, Purpose},
         rules::account::is_settled,
     },
-    transfers::{moves, standbys::plan::names},
+    transfers::{
+        moves::{self, command::MoveCommand},
+        standbys::{command::StandbyCommand, plan::names},
+    },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::cell::UncheckedAccount};
 use bulkhead_moves::{
@@ -39,6 +42,8 @@ pub enum Verdict {
     Leave,
     /// The account was moving here, and the index lacks some of it.
     IncompleteArrival(Move),
+    /// The account has left after the index's last change, at which it had this epoch.
+    Departed(Epoch),
     /// The account waits for an operator, for this reason.
     Blocked(String),
 }
@@ -80,7 +85,15 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
     let (home, epoch) = running.as_ref().map_or((&record.cell, record.epoch), |running| running.home());
     let arrival = running.as_ref().filter(|running| matches!(running.step, Step::Switched { .. }));
 
+    // A move, a failover or the directory's recovery may still need the account to be fenced here.
+    let is_in_transfer = running.as_ref().is_some_and(|running| [&running.from, &running.to].contains(&cell))
+        || read::moves::copy(&view, account, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+        || read::is_on_hold(&view)?;
+
     match (status.presence, arrival) {
+        (Presence::Fenced { epoch: own }, _) if home != cell && own < epoch && !is_in_transfer => {
+            return Ok(Verdict::Departed(own));
+        }
         _ if home != cell => return Ok(Verdict::Leave),
         (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
         (Presence::Fenced { epoch: own }, _) if own > epoch => return Ok(Verdict::Leave),
@@ -139,6 +152,33 @@ async fn judge_arrival(
 pub async fn end_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
     link(cx, &arrival.from, account).await?.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
     moves::plan::record(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
+    Ok(())
+}
+
+/// Turns what is left of a departed account into a stale copy, which is deleted or rebuilt like any other.
+pub async fn keep_as_stale_copy(
+    cx: &Context,
+    cell: &CellId,
+    account: AccountId,
+    epoch: Epoch,
+) -> Result<(), CheckError> {
+    let copy = read::moves::copy(&cx.directory.view().await?, account, cell)?;
+    if let Some(copy) = copy {
+        let cell = cell.clone();
+        let trouble = Some("its cell was recovered from an older index".to_owned());
+        if let Some(phase) = copy.phase() {
+            let seen = (copy.began, phase);
+            let note = StandbyCommand::NoteStandby { account, cell, seen, to: Phase::Clearing, in_sync: None, trouble };
+            cx.directory.propose(note).await?;
+        } else {
+            let note = MoveCommand::NoteCopy { account, cell, began: copy.began, state: CopyState::Stale, trouble };
+            cx.directory.propose(note).await?;
+        }
+    }
+
+    // The cell accepts no order for an unchecked account.
+    cx.cells.mark_checked(cell, account).await?;
+    link(cx, cell, account).await?.order(Order::Keep { epoch }, Terms::default()).await?;
     Ok(())
 }
 
