@@ -4,7 +4,7 @@ use bulkhead_model::{AccountId, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a recovery would do.
+/// The effects of a recovery, for an operator to confirm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CellRecoveryPlan {
     /// The node with the newest surviving index.

@@ -72,7 +72,7 @@ pub enum Prospect {
     Forgotten,
 }
 
-/// What the faults have left.
+/// The indexes, chunks and backup packs that have survived the faults.
 pub struct Remains {
     nodes: Vec<NodeProgram>,
     packs: BTreeSet<Bytes>,
