@@ -50,6 +50,8 @@ pub const NEWS_PAUSE: Duration = Duration::from_millis(5);
 pub const MEASURE_EVERY: Duration = Duration::from_millis(250);
 /// After a leader change, how long a forwarded request still waits for the old leader's response, which may be on its way.
 pub const DEPOSED_GRACE: Duration = Duration::from_millis(50);
+/// How much longer a forwarded proposal waits while the old leader responds to probes. Its disk may hang nevertheless.
+pub const DEPOSED_RESPONSE_MAX: Duration = Duration::from_secs(2);
 /// The pause between two attempts while no leader is known.
 pub const LEADER_PAUSE: Duration = Duration::from_millis(25);
 

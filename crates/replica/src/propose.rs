@@ -5,7 +5,7 @@
 
 use crate::{
     handle::ProposeError,
-    limits::{DEPOSED_GRACE, LEADER_PAUSE, PROPOSALS_MAX},
+    limits::{DEPOSED_GRACE, DEPOSED_RESPONSE_MAX, LEADER_PAUSE, PROPOSALS_MAX},
     network::{CallError, Peers, ProposeAnswer, path},
     quorum::{NO_QUORUM, Quorum},
     types::{Command, Peer, Raft},
@@ -172,10 +172,15 @@ impl Proposals {
             return Err(ProposeError::NotExecuted("the deadline has passed".into()));
         }
         let sent = self.peers.send::<ProposeAnswer>(id, peer, path::PROPOSE, client::full(command), patience);
+        // A leader that has handed over because it is slow still reports the outcome.
+        let abandoned = async {
+            self.deposed(id).await;
+            time::timeout(DEPOSED_RESPONSE_MAX, self.quorum.silent(id)).await
+        };
         let answer = tokio::select! {
             biased;
             answer = sent => answer,
-            () = self.deposed(id) => {
+            _ = abandoned => {
                 return Err(ProposeError::Unknown(format!("node {id} did not answer and is no longer the leader")));
             }
         };

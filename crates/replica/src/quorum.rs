@@ -5,7 +5,7 @@
 
 use crate::limits::QUORUM_LOOKS;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The error of requests while the quorum is lost.
@@ -17,6 +17,8 @@ pub(crate) struct Quorum {
     /// Rounds in a row without a majority.
     missed: Mutex<u32>,
     lost: watch::Sender<bool>,
+    /// For each node that has responded lately, the rounds that it has missed since.
+    responsive: watch::Sender<BTreeMap<u64, u32>>,
 }
 
 impl Quorum {
@@ -31,6 +33,11 @@ impl Quorum {
         let _ = self.lost.subscribe().wait_for(|lost| *lost).await;
     }
 
+    /// Resolves when `node` has stopped responding to probes.
+    pub async fn silent(&self, node: u64) {
+        let _ = self.responsive.subscribe().wait_for(|responsive| !responsive.contains_key(&node)).await;
+    }
+
     /// Whether a request is waiting, which must fail soon if the quorum is lost.
     pub fn is_awaited(&self) -> bool {
         self.lost.receiver_count() > 0
@@ -38,6 +45,12 @@ impl Quorum {
 
     /// Records which nodes responded in a round, this one included. `configs` are the sets of voters: two while the membership changes.
     pub fn answered(&self, configs: &[BTreeSet<u64>], there: &BTreeSet<u64>) {
+        self.responsive.send_modify(|responsive| {
+            responsive.values_mut().for_each(|missed| *missed += 1);
+            responsive.extend(there.iter().map(|node| (*node, 0)));
+            responsive.retain(|_, missed| *missed < QUORUM_LOOKS);
+        });
+
         let is_lost = {
             let mut missed = self.missed.lock();
             *missed = if is_majority(configs, there) { 0 } else { missed.saturating_add(1) };

@@ -34,6 +34,8 @@ struct Network {
     cut: BTreeSet<(u16, u16)>,
     /// The heartbeats of this node are lost.
     unheard: Option<u16>,
+    /// How long the response to a forwarded proposal takes.
+    proposal_delay: Duration,
 }
 
 /// One node's connection to the others.
@@ -49,6 +51,7 @@ impl Transport for Uplink {
         let is_lost = network.unheard == Some(self.from) && request.uri().path() == "/raft/append";
         let is_cut = is_lost || network.cut.contains(&(self.from, to));
         let node = network.nodes.get(&to).cloned();
+        let delay = if request.uri().path() == "/raft/propose" { network.proposal_delay } else { Duration::ZERO };
         async move {
             if is_cut {
                 return std::future::pending().await;
@@ -58,6 +61,9 @@ impl Transport for Uplink {
                 Ok(answer) => answer,
                 Err(never) => match never {},
             };
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
             Ok(answer.map(|body| body.map_err(Into::into).boxed_unsync()))
         }
         .boxed()
@@ -243,4 +249,20 @@ async fn a_write_that_was_sent_to_a_leader_that_hangs_ends_with_the_election() {
     let shown = survivor.view(deadline()).await.map(|view| value(&view, "k"));
     assert_eq!(shown, Ok(Some("new".into())));
     group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_write_waits_briefly_for_a_slow_leader_that_has_handed_over() {
+    for (delay_seconds, succeeds) in [(2, true), (4, false)] {
+        let (group, [old, next, other]) = Group::settled().await;
+        group.network.lock().expect("no panic").proposal_delay = Duration::from_secs(delay_seconds);
+        let mut write = Box::pin(group.nodes[other].propose(put("k", "new"), deadline()));
+        assert!(timeout(Duration::from_secs(1), &mut write).await.is_err(), "the response is delayed");
+
+        group.nodes[old].transfer_leader(group.members[next].node).await.expect("asked");
+        let outcome = write.await;
+        assert_eq!(outcome.is_ok(), succeeds, "{outcome:?}");
+        assert!(group.nodes[next].is_leader());
+        group.stop().await;
+    }
 }
