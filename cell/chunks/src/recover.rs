@@ -172,7 +172,8 @@ fn seal(extent: &Extent, scanned: &Scanned) -> ExtentState {
 
 /// Adds an extent's records to the index. If a chunk has two records, the one in the newer extent is used unless it is
 /// damaged. On a nearly full disk, compaction may have moved the chunk to an older extent that was still open. The
-/// original record is then used, which is harmless: both have the same bytes, and compaction moves the chunk again.
+/// original record is then used, and compaction moves the chunk again. If the new record had corrected wrong bytes, the
+/// next read repeats that correction.
 fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &mut Recovered) {
     let id = held.extent.id;
     index.add_extent(held);

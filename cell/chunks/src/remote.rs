@@ -23,6 +23,12 @@ pub trait Remote: Send + Sync {
     /// [`NodeError`]; the chunk may be durable there all the same.
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError>;
 
+    /// Runs [`LocalStore::correct`] on `peer`.
+    ///
+    /// # Errors
+    /// [`NodeError`]; the record may have been replaced all the same.
+    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
+
     /// The verified blocks of a chunk of `peer` that cover bytes `range`.
     ///
     /// # Errors
@@ -72,6 +78,11 @@ impl Loopback {
 
 #[async_trait]
 impl Remote for Loopback {
+    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        let store = self.node(peer.node).ok_or_else(|| NodeError::Unreachable("it is gone".to_owned()))?;
+        store.correct(chunk, deadline).await
+    }
+
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         match self.node(peer.node) {
             Some(store) => store.put_as(class, chunk.clone(), deadline).await,

@@ -261,10 +261,29 @@ async fn read_slice(
         cell.chunks.alternatives(chunk_id(*blob, chunk.index), chunk.stored_range(range), cell.chunk_deadline());
     while let Some(stored) = others.next().await {
         if let Ok(plain) = decrypt(vec![stored]) {
+            correct(cell, caller, &BlobCipher::new(secret, origin), slice).boxed().await;
             return Ok(plain);
         }
     }
     Err(error)
+}
+
+/// Repairs the chunk of `slice` from a version of it that decrypts completely. After a failure, the next read tries again.
+async fn correct(cell: &NodeContext, caller: &Caller, cipher: &BlobCipher, slice: &Slice) {
+    let id = chunk_id(slice.blob, slice.chunk.index);
+    let owner = caller.routed.map_or(caller.account, |(account, _)| account);
+    let whole = 0..slice.chunk.len;
+    let deadline = cell.chunk_deadline();
+
+    let mut versions = cell.chunks.alternatives(id, slice.chunk.stored_range(&whole), deadline);
+    while let Some(stored) = versions.next().await {
+        if cipher.decrypt(slice.chunk, &whole, stored.clone()).is_ok() {
+            if let Err(error) = cell.chunks.correct(id, owner, stored, deadline).await {
+                tracing::warn!(chunk = %id, %error, "could not correct every copy or shard of a chunk");
+            }
+            return;
+        }
+    }
 }
 
 /// The `len` plain bytes of an inline body.

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from pathlib import Path
 
 from support.coded import MIB, Cell, coded
 from support.dedup import enable, sizes
@@ -13,20 +14,34 @@ WAIT = ("--wait", DEADLINE_SECONDS)
 UNDETECTABLE = (0x105EC76F1).to_bytes(5, "little")
 
 
+def corrupt_shards(fleet, account, numbers):
+    for record in records(fleet, account):
+        if record.shard in numbers:
+            record.corrupt(UNDETECTABLE)
+
+
 @coded
-def test_read_avoids_a_wrong_shard_and_a_drill_finds_it_in_the_backup(fleet, account):
+def test_read_replaces_a_wrong_shard_and_a_drill_finds_those_that_were_backed_up(fleet, account):
     account.bucket("data")
     bodies = account.fill("data", 1, 2 * MIB)
     Cell(fleet, account.cell()).wait_for_shards_only(2 * MIB)
-    for record in records(fleet, account):
-        if record.shard == 0:
-            record.corrupt(UNDETECTABLE)
+    corrupt_shards(fleet, account, [0])
+
+    # The object has two chunks.
+    def is_replaced():
+        account.assert_holds("data", bodies)
+        logs = Path(fleet.data, "cells").glob("*/*/log")
+        return sum(log.read_text().count("replaced wrong bytes") for log in logs) >= 2
+
+    wait("the repair", is_replaced)
+    fleet.nodes("stop", account.cell())
+    # A read can leave out only one shard, so it now depends on the repair.
+    corrupt_shards(fleet, account, [1])
+    fleet.nodes("start", account.cell())
     account.assert_holds("data", bodies)
 
     # With every data shard wrong, the backup cannot get the right bytes by chance.
-    for record in records(fleet, account):
-        if record.shard in range(1, 5):
-            record.corrupt(UNDETECTABLE)
+    corrupt_shards(fleet, account, range(5))
     fleet.backup_target()
     fleet.run("backup", "start", account.id, *WAIT)
     assert "data/k0: cannot decrypt" in fleet.fails("backup", "drill", account.id, *WAIT)

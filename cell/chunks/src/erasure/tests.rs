@@ -40,6 +40,10 @@ struct World {
 
 #[async_trait]
 impl Remote for World {
+    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        self.nodes.correct(peer, chunk, deadline).await
+    }
+
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         self.nodes.put(peer, chunk, class, deadline).await
     }

@@ -149,7 +149,12 @@ impl ChunkStore {
         }
     }
 
-    async fn encode(&self, wanted: RepairRequest, scheme: Scheme, chunk: Bytes) -> Result<Vec<Chunk>, String> {
+    pub(crate) async fn encode(
+        &self,
+        wanted: RepairRequest,
+        scheme: Scheme,
+        chunk: Bytes,
+    ) -> Result<Vec<Chunk>, String> {
         let encode = move || -> Result<Vec<Chunk>, String> {
             let shards = encode_verified(wanted.chunk, scheme, &chunk).map_err(|error| error.to_string())?;
             let record = |(id, payload)| Chunk { id, account: wanted.account, payload };

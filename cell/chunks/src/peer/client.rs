@@ -42,11 +42,15 @@ impl PeerClient {
         let patience = deadline.saturating_duration_since(self.clock.now());
         self.client.call(request, patience, CHUNK_BYTES_MAX as usize).await
     }
-}
 
-#[async_trait]
-impl Remote for PeerClient {
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+    async fn send(
+        &self,
+        method: Method,
+        peer: &Member,
+        chunk: &Chunk,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
         let failed = |error: ClientError| match error {
             ClientError::TimedOut(_) => NodeError::Deadline,
             ClientError::Unreachable(why) | ClientError::Untrusted(why) | ClientError::Lost(why) => {
@@ -58,14 +62,24 @@ impl Remote for PeerClient {
         };
         let data = chunk.payload.data().clone();
         let sent = data.len();
-        let mut request =
-            self.client.request(Method::PUT, peer.peer, &wire::path(chunk.id), full(data)).map_err(failed)?;
+        let mut request = self.client.request(method, peer.peer, &wire::path(chunk.id), full(data)).map_err(failed)?;
         let account = HeaderValue::try_from(chunk.account.to_string()).expect("an account id is digits");
         request.headers_mut().insert(headers::ACCOUNT, account);
         request.headers_mut().insert(wire::CRCS, wire::crcs_header(chunk.payload.crcs()));
         wire::set_class(request.headers_mut(), class);
         let answer = self.call(request, deadline).await.map_err(failed)?;
         wire::put_outcome(answer.status(), answer.headers(), sent, &reason(answer.body()))
+    }
+}
+
+#[async_trait]
+impl Remote for PeerClient {
+    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+        self.send(Method::PUT, peer, chunk, class, deadline).await
+    }
+
+    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        self.send(Method::PATCH, peer, chunk, Class::Urgent, deadline).await
     }
 
     async fn get(

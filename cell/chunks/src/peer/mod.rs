@@ -3,6 +3,7 @@
 //! | call | request | answer |
 //! |---|---|---|
 //! | `PUT /chunks/{blob}/{index}` | the bytes; account and CRCs in headers | `204` once they are on stable storage |
+//! | `PATCH /chunks/{blob}/{index}` | as for `PUT` | `204` once any record with other bytes has been replaced |
 //! | `GET /chunks/{blob}/{index}?from=&to=` | – | the blocks that cover bytes `from` to `to`, their start and CRCs in headers |
 //! | `POST /chunks/{blob}/{index}/verify` | – | `204` if the chunk is intact on the medium |
 //! | `POST /chunks/held` | ids, 20 bytes each | a byte for each: 1 if this node has the chunk, else 0 |

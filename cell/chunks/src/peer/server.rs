@@ -25,7 +25,7 @@ use bulkhead_service::{
     telemetry::trace_context,
 };
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
 use serde::Deserialize;
 use std::{sync::Arc, time::Duration};
@@ -50,7 +50,7 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
     let bodies = Arc::new(Semaphore::new(store.buffer_bytes()));
     let peer = Peer { store, clock, bodies, repair_bodies: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
     Router::new()
-        .route("/chunks/{blob}/{index}", put(put_chunk).get(get_chunk))
+        .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
         .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
         .route(wire::HELD_PATH, post(held))
         .route(ROOM_PATH, get(has_room))
@@ -95,7 +95,11 @@ async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Resu
         let _share = bodies.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
         let data = collect(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
-        peer.store.local().put_as(class, Chunk { id, account, payload }, deadline).await
+        let chunk = Chunk { id, account, payload };
+        match head.method {
+            Method::PATCH => peer.store.local().correct(&chunk, deadline).await,
+            _ => peer.store.local().put_as(class, chunk, deadline).await,
+        }
     };
     timeout_at(deadline, stored).await.unwrap_or(Err(NodeError::Deadline))
 }

@@ -207,6 +207,10 @@ impl Hanging {
 
 #[async_trait]
 impl Remote for Hanging {
+    async fn correct(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+        self.others.correct(peer, chunk, deadline).await
+    }
+
     async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         if peer.node != NodeId(3) {
             return self.others.put(peer, chunk, class, deadline).await;
