@@ -11,7 +11,7 @@ use super::{
 use crate::endpoints::cells;
 use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
 use bulkhead_control_plane::{directory::record::hosts::node_name, http::endpoint::Endpoint};
-use bulkhead_model::CellId;
+use bulkhead_model::{AccountId, CellId};
 use clap::Subcommand;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -153,6 +153,9 @@ pub enum Command {
     Recover {
         /// Name of the cell.
         cell: CellId,
+        /// Serve this account although the recovered cell may lack its older data. Can be repeated.
+        #[arg(long, value_name = "ACCOUNT_ID")]
+        accept_incomplete: Vec<AccountId>,
         #[command(flatten)]
         name: TypedName,
         #[command(flatten)]
@@ -230,7 +233,9 @@ impl Command {
             Self::Teardown { cell, yes, wait } => removed(api, &cell, cells::TEAR_DOWN, yes, wait).await,
             Self::Retire { cell, yes, wait } => removed(api, &cell, cells::RETIRE, yes, wait).await,
             Self::WriteOff { cell, name, wait } => write_off::begin(api, &cell, name, wait).await,
-            Self::Recover { cell, name, wait } => cell_recovery::run(api, &cell, name, wait).await,
+            Self::Recover { cell, accept_incomplete, name, wait } => {
+                cell_recovery::run(api, &cell, &accept_incomplete, name, wait).await
+            }
             Self::WrittenOff { cell } => write_off::list(api, &cell).await,
             Self::Show { cell } => show(api, &cell).await,
             Self::Damaged { cell } => damage::list(api, cell).await,

@@ -4,12 +4,21 @@ use super::{CliError, Connection, Output, operation::Wait, output::time, questio
 use crate::endpoints::cell_recovery;
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
 use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
-use bulkhead_model::{CellId, NodeId};
+use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::time::Duration;
 
 /// Starts a recovery if the cell needs one, and waits for the cell's latest recovery.
-pub async fn run(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
+pub async fn run(
+    api: &Connection,
+    cell: &CellId,
+    accepted: &[AccountId],
+    name: TypedName,
+    wait: Wait,
+) -> Result<Output, CliError> {
+    for account in accepted {
+        api.send(cell_recovery::ACCEPT.of(&cell), account).await?;
+    }
     if let Some(plan) = api.call(cell_recovery::PLAN.of(&cell)).await? {
         name.demand(&warning(cell, &plan), cell.as_str())?;
         let plan = api.send(cell_recovery::BEGIN.of(&cell), &plan).await?;

@@ -21,12 +21,16 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{BlockedAccount, CellRecovery, CellRecoveryPlan};
-use bulkhead_model::CellId;
+use bulkhead_model::{AccountId, CellId};
 use futures::future::try_join_all;
 use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::PLAN, plan).add(endpoints::BEGIN, begin).add(endpoints::SHOW, show)
+    routes
+        .add(endpoints::PLAN, plan)
+        .add(endpoints::BEGIN, begin)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::ACCEPT, accept)
 }
 
 async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, Failure> {
@@ -85,6 +89,23 @@ async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<Cel
     })))
 }
 
+async fn accept(State(cx): State<Context>, Id(id): Id<CellId>, Body(account): Body<AccountId>) -> Reply<AccountId> {
+    cx.relies_on_routing().await?;
+    cell_in_service(&cx, &id).await?;
+    let refusal =
+        || Failure::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
+    let recovery = cx.cells.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(refusal)?;
+
+    let pending = accounts::pending(&cx, &id).await.map_err(Failure::unavailable)?;
+    let unchecked = pending.iter().find(|unchecked| unchecked.account == account).ok_or_else(refusal)?;
+    let verdict = accounts::judge(&cx, &id, unchecked).await.map_err(Failure::unavailable)?;
+    let Verdict::Incomplete(epoch) = verdict else { return Err(refusal()) };
+
+    audit(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
+    accounts::serve(&cx, &id, account, epoch, recovery.at).await.map_err(Failure::unavailable)?;
+    Ok(Json(account))
+}
+
 /// The first accounts that are left, if all of them are blocked.
 async fn blocked(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, CheckError> {
     let mut pending = accounts::pending(cx, cell).await?;
@@ -93,8 +114,17 @@ async fn blocked(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, Che
 
     let mut blocked = Vec::new();
     for (verdict, unchecked) in try_join_all(verdicts).await?.into_iter().zip(&pending) {
-        let Verdict::Blocked(why) = verdict else { return Ok(Vec::new()) };
-        blocked.push(BlockedAccount { account_id: unchecked.account, why });
+        let account_id = unchecked.account;
+        let why = match verdict {
+            Verdict::Blocked(why) => why,
+            Verdict::Incomplete(_) => format!(
+                "it arrived after the last change of the surviving index, so its older data may be missing too. To \
+                 serve what is left, run `bulkhead cell recover {cell} --accept-incomplete {account_id}`"
+            ),
+            Verdict::Departing => continue,
+            _ => return Ok(Vec::new()),
+        };
+        blocked.push(BlockedAccount { account_id, why });
     }
     Ok(blocked)
 }

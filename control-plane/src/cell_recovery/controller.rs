@@ -69,7 +69,7 @@ async fn check_accounts(cx: &Context, cell: &CellId, recovered_at: Timestamp) ->
     Ok(())
 }
 
-/// Returns false if the account is blocked.
+/// Returns false if the account must be checked again.
 async fn check(
     cx: &Context,
     cell: &CellId,
@@ -77,13 +77,11 @@ async fn check(
     recovered_at: Timestamp,
 ) -> Result<bool, CheckError> {
     match accounts::judge(cx, cell, &unchecked).await? {
-        Verdict::Blocked(_) => return Ok(false),
+        Verdict::Blocked(_) | Verdict::Incomplete(_) | Verdict::Departing => return Ok(false),
         Verdict::IncompleteArrival(arrival) => {
             return accounts::end_arrival(cx, unchecked.account, &arrival).await.map(|()| false);
         }
-        Verdict::Departed(epoch) => {
-            return accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await.map(|()| true);
-        }
+        Verdict::Departed(epoch) => accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await?,
         Verdict::Leave => {}
         Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovered_at).await?,
     }

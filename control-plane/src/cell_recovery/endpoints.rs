@@ -2,6 +2,7 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
+use bulkhead_model::AccountId;
 
 pub const PLAN: Endpoint<(), Option<CellRecoveryPlan>, 1> = Endpoint::get(
     "/v1/cells/{cell}/recovery/plan",
@@ -11,3 +12,8 @@ pub const BEGIN: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
     Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.").admin().status(202);
 pub const SHOW: Endpoint<(), Option<CellRecovery>, 1> =
     Endpoint::get("/v1/cells/{cell}/recovery", "Show the cell's latest recovery. Null if it has had none.");
+pub const ACCEPT: Endpoint<AccountId, AccountId, 1> = Endpoint::post(
+    "/v1/cells/{cell}/recovery/accept",
+    "Return an account to service although the recovered cell may lack its older data.",
+)
+.admin();

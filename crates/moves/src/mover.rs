@@ -271,9 +271,16 @@ impl Mover {
         self.pause = self.pause.or(self.held_since.map(|since| self.pace.clock.now() - since));
         FailPoint::MoveStep.pass();
         if let Some(source) = &self.source {
-            self.undo.keep(source).await?;
-            let terms = Terms { served_from, ..Terms::default() };
-            source.order(Order::Keep { epoch: now.epoch }, terms).await?;
+            let keep = async {
+                self.undo.keep(source).await?;
+                source.order(Order::Keep { epoch: now.epoch }, Terms { served_from, ..Terms::default() }).await
+            };
+            // A source that was recovered from an older index may never have served the account.
+            if let Err(failure) = keep.await
+                && matches!(source.status().await?.presence, Presence::Serving { .. } | Presence::Fenced { .. })
+            {
+                return Err(failure);
+            }
         }
         FailPoint::MoveStep.pass();
         Ok(())

@@ -1,8 +1,9 @@
 """A cell is recovered from a node that has missed a move or a switchover."""
 
 import pytest
-from support.fleet import read, wait
+from support.fleet import FAR, moment, read, wait
 from support.processes import processes
+from support.storage import wait_for_copies
 
 
 @pytest.fixture
@@ -16,20 +17,29 @@ def leave_only_outdated_node(fleet, cell):
     fleet.run("node", "start", "--wait=0", f"{cell}-3")
 
 
+def wait_until_applied(fleet, cell):
+    nodes = processes(fleet, cell=cell)
+    newest = max(node.admin("GET", "status")["applied"] for node in nodes)
+    wait("all nodes to apply the log", lambda: all(node.admin("GET", "status")["applied"] >= newest for node in nodes))
+
+
 def wait_for_plan(fleet, cell):
     wait("the warning", lambda: "never rejoin" in fleet.fails("cell", "recover", cell))
 
 
-def move_until_switch(fleet, account, target):
-    """The fourth step of a move records the switch in the directory. The target is not active yet."""
-
+def abort_at_step(fleet, step, *command):
     def has_aborted():
-        fleet.run("account", "move", account.id, "--to", target, "--wait", 0, check=False)
+        fleet.run(*command, "--wait", 0, check=False)
         return processes(fleet, name="control-plane-1", alive=False)
 
     fleet.control_plane("kill")
-    fleet.run("node", "start", "control-plane-1", env={"BULKHEAD_FAIL_POINT": "move-step:4"})
-    wait("the control plane to abort in the move", has_aborted)
+    fleet.run("node", "start", "control-plane-1", env={"BULKHEAD_FAIL_POINT": f"move-step:{step}"})
+    wait("the control plane to abort", has_aborted)
+
+
+def move_until_switch(fleet, account, target):
+    """The fourth step of a move records the switch in the directory. The target is not active yet."""
+    abort_at_step(fleet, 4, "account", "move", account.id, "--to", target)
 
 
 @pytest.mark.parametrize("move", ["finished", pytest.param("interrupted", marks=pytest.mark.release)])
@@ -54,21 +64,85 @@ def test_account_whose_arrival_is_lost_fails_over_to_its_old_cell(fleet, account
     fleet.run("cell", "recover", target)
 
 
-def test_account_whose_departure_is_lost_stays_in_its_new_cell_and_can_return(fleet, account, bodies):
-    source, target = account.cell(), account.other_cell()
-    fleet.run("node", "stop", f"{source}-3")
+def test_account_whose_arrival_and_old_copy_are_lost_is_not_served_empty_and_can_be_restored(fleet, account, bodies):
+    target = account.other_cell()
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    backed_up_at = moment()
+    fleet.run("node", "stop", f"{target}-3")
     wait("the move", lambda: fleet.run("account", "move", account.id, "--to", target))
-    bodies |= account.fill("data", 1, prefix="late")
-    leave_only_outdated_node(fleet, source)
+    fleet.run("account", "moves", "release", account.id, "--force", "--yes")
+    leave_only_outdated_node(fleet, target)
+
+    wait_for_plan(fleet, target)
+    accept = f"cell recover {target} --accept-incomplete {account.id}"
+    assert accept in fleet.fails("cell", "recover", target, "--yes")
+    fleet.run("node", "replace", f"{target}-1", f"{target}-2", "--lost")
+    fleet.run(*accept.split())
+    assert "does not list account" in fleet.fails(*accept.split())
+
+    fleet.purge(account)
+    fleet.run("backup", "restore", account.id, "--at", backed_up_at)
+    account.assert_holds("data", bodies)
+
+
+@pytest.mark.parametrize("move", [pytest.param("finished", marks=pytest.mark.release), "interrupted"])
+def test_account_whose_departure_is_lost_stays_in_its_new_cell_and_can_return(fleet, account, bodies, move):
+    source, target = account.cell(), account.other_cell()
+    wait_until_applied(fleet, source)
+    fleet.run("node", "stop", f"{source}-3")
+    bodies |= wait("a write that the node misses", lambda: account.fill("data", 1, prefix="missed"))
+    if move == "finished":
+        wait("the move", lambda: fleet.run("account", "move", account.id, "--to", target))
+        bodies |= account.fill("data", 1, prefix="late")
+        leave_only_outdated_node(fleet, source)
+    else:
+        move_until_switch(fleet, account, target)
+        leave_only_outdated_node(fleet, source)
+        fleet.control_plane("start")
 
     wait_for_plan(fleet, source)
     fleet.run("cell", "recover", source, "--yes")
+    wait("the end of the move", lambda: account.cell() == target)
+    assert not any(copy["follows"] for copy in fleet.json("account", "moves")["copies"])
     fleet.run("node", "replace", f"{source}-1", f"{source}-2", "--lost")
     assert account.cell() == target
     account.assert_holds("data", bodies)
 
     wait("the move back", lambda: fleet.run("account", "move", account.id, "--to", source))
     account.assert_holds("data", bodies)
+
+
+@pytest.mark.release
+def test_move_finishes_if_its_recovered_source_never_had_the_account(fleet):
+    fleet.run("node", "stop", "c1-3")
+    fleet.run("cell", "close", "c2")
+    account = wait("the account", lambda: fleet.account("new"))
+    fleet.run("cell", "open", "c2")
+    account.bucket("data")
+    bodies = account.fill("data", 1)
+    move_until_switch(fleet, account, "c2")
+    leave_only_outdated_node(fleet, "c1")
+    fleet.control_plane("start")
+
+    wait_for_plan(fleet, "c1")
+    fleet.run("cell", "recover", "c1", "--yes")
+    wait("a stale copy", lambda: [copy["follows"] for copy in fleet.json("account", "moves")["copies"]] == [False])
+    account.assert_holds("data", bodies)
+
+
+@pytest.mark.release
+def test_interrupted_failover_does_not_serve_a_standby_that_the_recovered_cell_lacks(fleet, account, bodies):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    fleet.run("node", "stop", "c3-3")
+    wait("the standby", lambda: fleet.standby(account) or True)
+    fleet.nodes("kill", account.cell())
+    abort_at_step(fleet, 1, "account", "failover", account.id, "--to", "c3", "--force", "--yes")
+    leave_only_outdated_node(fleet, "c3")
+    fleet.control_plane("start")
+
+    wait_for_plan(fleet, "c3")
+    assert f"{account.id} is out of service" in fleet.fails("cell", "recover", "c3", "--yes")
 
 
 def test_standby_is_rebuilt_if_its_cell_has_lost_the_switchover(fleet, account, bodies):
@@ -84,3 +158,21 @@ def test_standby_is_rebuilt_if_its_cell_has_lost_the_switchover(fleet, account, 
     fleet.run("node", "replace", f"{source}-1", f"{source}-2", "--lost")
     wait("the switch back", lambda: fleet.run("account", "failover", account.id, "--to", source, "--yes"))
     account.assert_holds("data", bodies)
+
+
+def test_cell_is_recovered_together_with_an_older_directory(fleet, account, bodies):
+    cell = account.cell()
+    wait_for_copies(fleet, account, 9)
+    fleet.run("control-plane", "backup", "directory.copy")
+    account.bucket("later")
+    wait_until_applied(fleet, cell)
+    fleet.run("node", "kill", f"{cell}-1", f"{cell}-2")
+    fleet.lose_directory()
+
+    fleet.run("control-plane", "recover", "directory.copy", "--wait", 1, check=False)
+    wait("the routing table", lambda: fleet.run("control-plane", "recovery", "--finish"))
+    wait_for_plan(fleet, cell)
+    fleet.run("cell", "recover", cell, "--yes")
+    wait("the replacement", lambda: fleet.run("node", "replace", f"{cell}-1", f"{cell}-2", "--lost"))
+    account.assert_holds("data", bodies)
+    account.assert_holds("later", {})

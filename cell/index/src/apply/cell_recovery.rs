@@ -29,12 +29,19 @@ pub(super) fn run(draft: &mut Draft<'_>, command: RecoveryCommand) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Makes an order of a transfer wait until the account is checked.
-pub(super) fn require_checked(draft: &Draft<'_>, account: AccountId) -> Decision<()> {
-    match draft.get(&keys::meta::unchecked(account))? {
-        Some(_) => Err(Refusal::Moved { current: NOT_SERVED }.into()),
-        None => Ok(()),
+/// Makes the orders of a transfer wait until the account is checked, except for the last order of a move out of the cell.
+pub(super) fn admit(draft: &mut Draft<'_>, account: AccountId, order: Order) -> Decision<()> {
+    if draft.get(&keys::meta::unchecked(account))?.is_none() {
+        return Ok(());
     }
+    let Order::Keep { epoch } = order else { return Err(Refusal::Moved { current: NOT_SERVED }.into()) };
+
+    // The index may have missed failed cutovers, each of which increased the epoch.
+    let residence = moves::residence(draft, account)?;
+    if matches!(residence.presence, Presence::Fenced { epoch: own } if own < epoch) {
+        moves::set_presence(draft, account, residence, Presence::Fenced { epoch });
+    }
+    Ok(())
 }
 
 fn begin(draft: &mut Draft<'_>, at: Timestamp, expelled: Vec<NodeId>, running: Option<IndexRecovery>) -> Decision<()> {
@@ -75,7 +82,10 @@ fn mark_unchecked(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
         let feed = draft.get(&keys::feeds::feed(account))?;
         let feed_end = feed.as_ref().map_or(0, |feed| feed.next);
         let followers = feed.into_iter().flat_map(|feed| feed.followers).map(|follower| follower.name).collect();
-        draft.put(keys::meta::unchecked(account), &UncheckedRecord(UncheckedAccount { account, feed_end, followers }));
+        let presence = moves::residence(draft, account)?.presence;
+        let was_resident = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
+        let unchecked = UncheckedAccount { account, feed_end, followers, was_resident };
+        draft.put(keys::meta::unchecked(account), &UncheckedRecord(unchecked));
     }
     Ok(())
 }

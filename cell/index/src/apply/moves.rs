@@ -14,8 +14,8 @@ use bulkhead_moves::{Order, Presence, call::Terms, discard::DiscardProof, series
 use bulkhead_replica::StoreError;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
-    if let MoveCommand::Order { account, .. } | MoveCommand::ProvenOrder { account, .. } = &command {
-        cell_recovery::require_checked(draft, *account)?;
+    if let MoveCommand::Order { account, order, .. } | MoveCommand::ProvenOrder { account, order, .. } = &command {
+        cell_recovery::admit(draft, *account, *order)?;
     }
     match command {
         MoveCommand::Order { account, order, terms } => carry_out(draft, account, order, terms, None)?,

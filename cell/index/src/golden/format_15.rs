@@ -21,7 +21,8 @@ fn format_15_has_the_bytes_it_was_released_with() {
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let recovery = IndexRecovery { at, last_change: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
     lines.add("Recovery", &RecoveryRecord(recovery));
-    lines.add("Unchecked", &UncheckedRecord(UncheckedAccount { account, feed_end: 5, followers: vec!["a".into()] }));
+    let unchecked = UncheckedAccount { account, feed_end: 5, followers: vec!["a".into()], was_resident: true };
+    lines.add("Unchecked", &UncheckedRecord(unchecked));
     lines.add("KeptEpochs", &KeptEpochs { epochs: 6..7, until: at });
 
     let mut kept = Ranges::default();

@@ -17,9 +17,9 @@ use crate::{
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::cell::UncheckedAccount};
 use bulkhead_moves::{
     Event, Link, Move, Order, Presence, Step,
-    call::{Call, Failure, Holdings, Terms},
+    call::{Call, Failure, Holdings, Status, Terms},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeSet;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,8 +42,12 @@ pub enum Verdict {
     Leave,
     /// The account was moving here, and the index lacks some of it.
     IncompleteArrival(Move),
+    /// A move out of the cell is about to finish.
+    Departing,
     /// The account has left after the index's last change, at which it had this epoch.
     Departed(Epoch),
+    /// The index has missed the account's arrival at this epoch, so it may also lack older data. There is no other copy.
+    Incomplete(Epoch),
     /// The account waits for an operator, for this reason.
     Blocked(String),
 }
@@ -67,7 +71,8 @@ pub async fn pending(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount
     for account in pending.iter().map(|unchecked| unchecked.account).chain(held.iter().map(|held| held.account)) {
         missing.remove(&account);
     }
-    pending.extend(missing.into_iter().map(|account| UncheckedAccount { account, feed_end: 0, followers: Vec::new() }));
+    let absent = |account| UncheckedAccount { account, feed_end: 0, followers: Vec::new(), was_resident: false };
+    pending.extend(missing.into_iter().map(absent));
     Ok(pending)
 }
 
@@ -85,20 +90,15 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
     let (home, epoch) = running.as_ref().map_or((&record.cell, record.epoch), |running| running.home());
     let arrival = running.as_ref().filter(|running| matches!(running.step, Step::Switched { .. }));
 
-    // A move, a failover or the directory's recovery may still need the account to be fenced here.
-    let is_in_transfer = running.as_ref().is_some_and(|running| [&running.from, &running.to].contains(&cell))
-        || read::moves::copy(&view, account, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
-        || read::is_on_hold(&view)?;
+    if home != cell {
+        return Ok(judge_departure(&view, cell, unchecked, status.presence, epoch)?);
+    }
 
     match (status.presence, arrival) {
-        (Presence::Fenced { epoch: own }, _) if home != cell && own < epoch && !is_in_transfer => {
-            return Ok(Verdict::Departed(own));
-        }
-        _ if home != cell => return Ok(Verdict::Leave),
         (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
         (Presence::Fenced { epoch: own }, _) if own > epoch => return Ok(Verdict::Leave),
         (Presence::Copy { .. } | Presence::Absent { .. }, Some(arrival)) => {
-            return judge_arrival(cx, account, arrival, status.read_to).await;
+            return judge_arrival(cx, account, arrival, &status).await;
         }
         (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::Leave),
         (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }, _) => {}
@@ -125,7 +125,41 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
              {other} --force`. To discard it, run `bulkhead account {discard}`"
         )));
     }
-    Ok(Verdict::Serve(epoch))
+
+    // All data of an account that was created here is newer than the index.
+    let is_new = epoch == Epoch(1);
+    let is_complete = is_new || matches!(status.presence, Presence::Fenced { .. });
+    Ok(if is_complete { Verdict::Serve(epoch) } else { Verdict::Incomplete(epoch) })
+}
+
+/// Decides about an account that another cell serves at `epoch`.
+fn judge_departure(
+    view: &dyn Reader,
+    cell: &CellId,
+    unchecked: &UncheckedAccount,
+    presence: Presence,
+    epoch: Epoch,
+) -> Result<Verdict, StoreError> {
+    let account = unchecked.account;
+    // A failover or the directory's recovery may still need the account to be fenced here.
+    let is_deposed = read::moves::copy(view, account, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
+    if !unchecked.was_resident || is_deposed || read::is_on_hold(view)? {
+        return Ok(Verdict::Leave);
+    }
+
+    Ok(match (read::moves::running(view, account)?, presence) {
+        (Some(running), _) if running.state.from == *cell && running.purpose != Purpose::Failover => Verdict::Departing,
+        (Some(running), _) if [&running.state.from, &running.state.to].contains(&cell) => Verdict::Leave,
+        (_, Presence::Fenced { epoch: own } | Presence::Copy { began: own }) if own < epoch => Verdict::Departed(own),
+        _ => Verdict::Leave,
+    })
+}
+
+/// The source of a move. `None` in a failover, and if the source was written off.
+async fn fenced_source(cx: &Context, account: AccountId, arrival: &Move) -> Result<Option<Link>, CheckError> {
+    let running = read::moves::running(&cx.directory.local_view(), account)?;
+    let is_failover = running.is_some_and(|running| running.purpose == Purpose::Failover);
+    Ok(cx.cells.link(&arrival.from, account).await?.filter(|_| !is_failover))
 }
 
 /// A move was decided, but the index has not activated the copy. A source that is still fenced has all of the account.
@@ -133,14 +167,16 @@ async fn judge_arrival(
     cx: &Context,
     account: AccountId,
     arrival: &Move,
-    read_to: Option<u64>,
+    target: &Status,
 ) -> Result<Verdict, CheckError> {
-    let running = read::moves::running(&cx.directory.local_view(), account)?;
     let from = &arrival.from;
-    let is_failover = running.is_some_and(|running| running.purpose == Purpose::Failover);
-    let Some(source) = cx.cells.link(from, account).await?.filter(|_| !is_failover) else { return Ok(Verdict::Leave) };
+    let Some(source) = fenced_source(cx, account, arrival).await? else {
+        let is_partial = matches!(target.presence, Presence::Absent { .. })
+            || link(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
+        return Ok(if is_partial { Verdict::IncompleteArrival(arrival.clone()) } else { Verdict::Leave });
+    };
     Ok(match source.status().await {
-        Ok(status) if matches!(status.presence, Presence::Fenced { .. }) && read_to == Some(status.feed_end) => {
+        Ok(status) if matches!(status.presence, Presence::Fenced { .. }) && target.read_to == Some(status.feed_end) => {
             Verdict::Leave
         }
         Ok(_) => Verdict::IncompleteArrival(arrival.clone()),
@@ -150,7 +186,9 @@ async fn judge_arrival(
 
 /// Ends a move without activating its target. The source becomes a kept copy, to which the account can fail over.
 pub async fn end_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
-    link(cx, &arrival.from, account).await?.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
+    if let Some(source) = fenced_source(cx, account, arrival).await? {
+        source.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
+    }
     moves::plan::record(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
     Ok(())
 }
@@ -176,8 +214,6 @@ pub async fn keep_as_stale_copy(
         }
     }
 
-    // The cell accepts no order for an unchecked account.
-    cx.cells.mark_checked(cell, account).await?;
     link(cx, cell, account).await?.order(Order::Keep { epoch }, Terms::default()).await?;
     Ok(())
 }

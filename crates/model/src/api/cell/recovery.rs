@@ -52,4 +52,6 @@ pub struct UncheckedAccount {
     /// The end and the followers of the account's change feed in the surviving index.
     pub feed_end: u64,
     pub followers: Vec<String>,
+    /// The surviving index had the account itself, and not a copy of it.
+    pub was_resident: bool,
 }
