@@ -340,8 +340,10 @@ async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
         let started_at = cx.env.clock.now();
         let (next, bytes): (Option<_>, u64) = match link.call(&Call::Damage(DamageCall::Verify { from })).await {
             Err(failure) if failure.is_unreadable() => {
-                tracing::warn!(cell = %link.cell, "the drill decrypts nothing, because the cell runs an older build");
-                return Ok(());
+                let cell = &link.cell;
+                return Err(BackupError::Refused(format!(
+                    "upgrade cell {cell}, which cannot decrypt objects in a drill: {failure}"
+                )));
             }
             result => result?,
         };
