@@ -1,0 +1,83 @@
+"""Nodes of this build and of the last release form one cell. They use different versions of the Raft library."""
+
+import os
+import subprocess
+import uuid
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import BotoCoreError, ClientError
+from support.fleet import Fleet, wait
+from support.processes import processes, wait_for_leader, wait_until_ready
+from support.tools import REPOSITORY
+from support.traffic import repeating
+
+RELEASE = "0bfcaf21"
+
+
+@pytest.fixture
+def released_fleet(request, scratch):
+    directory = subprocess.check_output([REPOSITORY / ".ci/earlier-build", RELEASE], text=True).strip()
+    fleet = Fleet(Path(directory, "debug"))
+    fleet.env["BULKHEAD_BIN_DIR"] = fleet.programs
+    request.addfinalizer(fleet.down)
+    fleet.up({})
+    return fleet
+
+
+@pytest.mark.release
+@pytest.mark.load
+def test_cell_of_mixed_builds_loses_no_write_when_leaders_are_killed(released_fleet, programs):
+    fleet = released_fleet
+    account = fleet.account("mixed")
+    account.bucket("data")
+    nodes = processes(fleet, cell=account.cell())
+    acknowledged = {}
+
+    def write(size):
+        key = uuid.uuid4().hex
+        body = os.urandom(size)
+        # A write may fail when its leader is killed.
+        with suppress(BotoCoreError, ClientError):
+            account.s3.put_object(Bucket="data", Key=key, Body=body)
+            acknowledged[key] = body
+
+    def wait_for_writes():
+        count = len(acknowledged) + 40
+        wait("more writes", lambda: len(acknowledged) >= count)
+
+    def switch_and_kill_leader(node, build):
+        fleet.run("node", "switch", Path(fleet.data, "run"), node.name, build)
+        wait_until_ready(nodes)
+        wait_for_writes()
+        leader = wait_for_leader(nodes)
+        fleet.run("node", "kill", leader.name)
+        wait_for_writes()
+        fleet.run("node", "start", leader.name)
+        wait_until_ready(nodes)
+        return len({row["argv"][0] for row in fleet.json("node", "list") if row.get("cell") == node.cell})
+
+    with ExitStack() as writers:
+        for size in (100, 1_000, 10_000, 40_000):
+            writers.enter_context(repeating(lambda size=size: write(size)))
+        steps = [(0, programs), (1, programs), (0, fleet.programs), (2, programs), (0, programs)]
+        distinct_builds = [switch_and_kill_leader(nodes[number], build) for number, build in steps]
+
+    assert distinct_builds == [2, 2, 2, 2, 1]
+    account.assert_holds("data", acknowledged)
+    print(f"read {len(acknowledged)} objects back")
+
+
+@pytest.mark.release
+def test_drill_fails_in_a_cell_that_is_too_old_to_decrypt(released_fleet, programs):
+    fleet = released_fleet
+    account = fleet.account("drilled")
+    account.bucket("data")
+    account.fill("data", 1)
+    fleet.run("node", "switch", Path(fleet.data, "run"), "control-plane-1", programs)
+    wait_until_ready(processes(fleet, name="control-plane-1"))
+
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    assert f"upgrade cell {account.other_cell()}" in fleet.fails("backup", "drill", account.id)
