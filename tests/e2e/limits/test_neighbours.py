@@ -34,7 +34,8 @@ def flood(writers, seconds):
 
 
 @pytest.mark.alone
-def test_account_far_over_its_limit_is_throttled_without_affecting_its_neighbour(fleet, account, neighbour):
+@pytest.mark.parametrize("machine", ["any", pytest.param("quiet", marks=pytest.mark.release)])
+def test_account_far_over_its_limit_is_throttled_without_affecting_its_neighbour(fleet, account, neighbour, machine):
     account.bucket("noisy")
     writers = [Writer(fleet.s3_url, account.key, f"noisy/{number}") for number in range(50)]
     fleet.run("account", "limits", account.id, "--write-requests", WRITES_PER_SECOND)
@@ -42,21 +43,28 @@ def test_account_far_over_its_limit_is_throttled_without_affecting_its_neighbour
     # A light load lets the account save up for a burst again.
     writers[0].run(per_second=1, seconds=2)
 
+    outcomes = Counter()
+
+    def has_written_several_bursts():
+        outcomes.update(flood(writers, 3))
+        return outcomes[OK] >= 5 * WRITES_PER_SECOND
+
     neighbour_outcomes = set()
     with repeating(lambda: neighbour_outcomes.add(neighbour.put())):
         started_at = time.monotonic()
-        outcomes = flood(writers, 6)
+        wait("the throttled account to make progress", has_written_several_bursts)
         seconds = time.monotonic() - started_at
 
     assert neighbour_outcomes == {OK}
     assert set(outcomes) == {OK, SLOW_DOWN}
     # The limit allows a burst of one second, and each node may admit one more request.
     assert outcomes[OK] <= WRITES_PER_SECOND * (seconds + 1) + 3
-    # A slow machine sends fewer requests, so fewer are accepted.
-    assert outcomes[OK] >= min(0.6 * WRITES_PER_SECOND * seconds, outcomes.total() / 2)
+    # The nodes lend each other parts of the limit, and leave them unused if their messages are late.
+    if machine == "quiet":
+        assert outcomes[OK] >= min(0.6 * WRITES_PER_SECOND * seconds, outcomes.total() / 2)
 
     fleet.run("account", "limits", account.id, "--write-requests", "default")
-    wait("a second without throttling", lambda: set(flood(writers, 1)) == {OK}, seconds=20)
+    wait("a second without throttling", lambda: set(flood(writers, 1)) == {OK})
 
 
 def start_with_fail_point(fleet, nodes):
