@@ -17,7 +17,10 @@ process.env.AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED = "true";
 /** Polls until `condition` returns a true value, and returns that value. */
 export async function until(description, condition) {
   let cause;
-  for (const end = Date.now() + DEADLINE; Date.now() < end; await setTimeout(100)) {
+  let pause = 100;
+  for (const end = Date.now() + DEADLINE; Date.now() < end; await setTimeout(pause)) {
+    // Many conditions start a process, so a long wait polls less often.
+    pause = Math.min(1.15 * pause, 1000);
     try {
       const value = await condition();
       if (value) return value;
