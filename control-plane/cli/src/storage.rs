@@ -26,6 +26,11 @@ pub fn text(cell: &CellId, storage: &CellStorage) -> String {
     format!("{copies}\n{space}{}{}", extents(cell, storage), notes(cell, storage))
 }
 
+/// After a node has lost a disk, its count of zero is out of date until the next census.
+fn missing(count: u64, needs_repair: bool) -> String {
+    if count == 0 && needs_repair { "counting".into() } else { count.to_string() }
+}
+
 fn copies_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
     let id = format!("{cell}-{}", node.node);
     let Some(one) = &node.storage else {
@@ -34,7 +39,7 @@ fn copies_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
     [
         id,
         one.chunks.to_string(),
-        if one.missing == 0 && one.redundancy.is_some() { "counting".into() } else { one.missing.to_string() },
+        missing(one.missing, one.redundancy.is_some()),
         one.corrupt.to_string(),
         one.repair_backlog.to_string(),
         one.repaired_copies.to_string(),
@@ -157,6 +162,11 @@ mod tests {
         let ages = [0, 119, 120, 7_200, 172_800].map(|ago| age(now, Some(Timestamp(now.0 - ago * 1_000))));
         assert_eq!(ages, ["0s ago", "1m 59s ago", "2m ago", "2h ago", "2 days ago"].map(str::to_owned));
         assert_eq!(age(now, None), "never");
+    }
+
+    #[test]
+    fn outdated_count_of_missing_chunks_is_not_shown_as_zero() {
+        assert_eq!([missing(0, true), missing(0, false), missing(7, true)], ["counting", "0", "7"]);
     }
 
     #[test]

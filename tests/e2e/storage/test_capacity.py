@@ -8,6 +8,18 @@ from support.signals import problems
 from support.traffic import Writer
 
 
+def wait_for_job(fleet, name):
+    """Waits until every node of c1 has started and finished a step of the job."""
+    starts = [set(), set(), set()]
+
+    def has_run():
+        for seen, node in zip(starts, fleet.json("cell", "jobs", "c1"), strict=True):
+            seen.update(job["last_step"] for job in node["jobs"]["jobs"] if job["job"] == name)
+        return all(len(seen) >= 3 for seen in starts)
+
+    wait(f"the job {name}", has_run)
+
+
 @one_cell
 @blueprint(bytes=32 * MIB, objects=1000, accounts=10)
 def test_copies_take_no_capacity_and_a_full_cell_is_an_outage(fleet, account):
@@ -19,6 +31,7 @@ def test_copies_take_no_capacity_and_a_full_cell_is_an_outage(fleet, account):
     account.s3.delete_object(Bucket="data", Key="k0")
     for number in range(31):
         account.s3.copy_object(Bucket="data", Key=f"copy{number}", CopySource="data/k1")
+    wait_for_job(fleet, "undo logs")
     fleet.run("account", "rewind", account.id, "--at", before, "--prefix", "k", "--bucket", "data", "--yes")
     account.assert_holds("data", bodies)
 

@@ -1,12 +1,14 @@
 """Damage is remembered, and is checked again before anything depends on it."""
 
 import os
+import re
 from pathlib import Path
 
 from support.coded import MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, one_cell, read, wait
 from support.signals import problems
 from support.storage import SHARED_DEVICE, damaged, is_unreadable, mount
+from support.traffic import Writer
 
 WAIT = ("--wait", DEADLINE_SECONDS)
 
@@ -113,4 +115,24 @@ def test_node_reports_its_damaged_index_and_rebuilds_it(fleet, account):
     fleet.run("node", "start", "c1-3")
     wait("the rebuild", lambda: "the damaged index was rebuilt" in Path(fleet.data, "cells/c1/1/log").read_text())
     wait("health", lambda: not {"index-damaged", "node-down", "node-waits"} & set(problems(fleet)))
+    account.assert_holds("data", bodies)
+
+
+@one_cell
+def test_node_whose_digests_differ_from_the_majority_rebuilds_its_index(fleet, account):
+    account.bucket("data")
+    bodies = account.fill("data", 3, 100)
+    version, build = re.search(r" (\S+) \(build (\w+)", fleet.run("--version").stdout).groups()
+    fleet.run("node", "stop", "c1-1")
+    fleet.run("node", "start", "c1-1", env={"BULKHEAD_FLAWS": f"{version}+{build}=diverges"})
+    writer = Writer(fleet.s3_url, account.key, "data/filler")
+    # A digest covers 32 log entries. A write can fail when the node restarts.
+    for _ in range(70):
+        wait("a write", writer.succeeds)
+
+    def has_rebuilt(node):
+        return "the damaged index was rebuilt" in Path(fleet.data, f"cells/c1/{node}/log").read_text()
+
+    wait("the rebuild", lambda: has_rebuilt(1))
+    assert not has_rebuilt(2) and not has_rebuilt(3)
     account.assert_holds("data", bodies)

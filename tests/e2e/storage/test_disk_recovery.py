@@ -43,6 +43,8 @@ def test_replacement_node_adopts_the_data_disks_of_its_predecessor(fleet, accoun
     cell.nodes.remove("c1-1")
     for node, disk in cell.destroy_disks(2, 1):
         fleet.run("disk", "remove", node, disk, "--lost")
+    fleet.run("node", "replace", "c1-1", "--wait", 0)
+    wait("the warning", lambda: "c1-1 is being replaced" in fleet.run("health", "--json", check=False).stdout)
     assert "Replaced node" in fleet.fails("node", "replace", "c1-1", "--lost", *WAIT)
     assert is_unreadable(account, "k0")
 

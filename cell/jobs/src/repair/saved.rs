@@ -74,3 +74,24 @@ impl SavedDamage {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slow_cell::{SlowCell, id};
+
+    #[tokio::test(start_paused = true)]
+    async fn saved_damage_applies_from_loading_until_the_chunk_is_verified() {
+        let cell = SlowCell::start(2).await;
+        let chunks = &cell.stores[0];
+        let dir = tempfile::TempDir::new().expect("a temporary directory");
+        let path = dir.path().join("damage.json");
+        SavedDamage::load(path.clone(), chunks).save([id(0)].into(), &cell.env).await.expect("saved");
+
+        let mut damage = SavedDamage::load(path, chunks);
+        assert_eq!([0, 1].map(|number| chunks.local().is_damaged(id(number))), [true, false]);
+
+        damage.update(chunks, &cell.env).await.expect("saved");
+        assert!(!chunks.local().is_damaged(id(0)));
+    }
+}

@@ -106,6 +106,21 @@ async fn a_writer_adds_no_file_once_its_backup_is_stopped_or_removed() {
 }
 
 #[tokio::test]
+async fn clock_jump_during_a_backup_does_not_date_it_in_the_future() {
+    let (setup, archive, _, handle) = with_one_backup().await;
+    let clock = setup.env.clock.clone();
+    let tomorrow = clock.wall().plus(std::time::Duration::from_hours(24));
+    setup.cell.lock().keys.push("b".into());
+    setup.cell.lock().after_page = Some(Box::new(move |cell| {
+        clock.set_wall(tomorrow);
+        // The writer exports the page again, and dates the backup by that attempt.
+        cell.fails_once = Some(Failure::Transient("an election".into()));
+    }));
+
+    assert!(setup.write(&archive, handle).await.expect("backed up").at < tomorrow);
+}
+
+#[tokio::test]
 async fn a_writer_reports_a_transient_failure_and_completes_by_itself() {
     let (setup, archive, _, handle) = with_one_backup().await;
     setup.cell.lock().fails_once = Some(Failure::Transient("an election".into()));
