@@ -17,7 +17,10 @@ use crate::{
     },
     limits::CLAIM_PENDING,
 };
-use bulkhead_model::api::cell::{ClaimSettled, SettleClaim};
+use bulkhead_model::{
+    api::cell::{ClaimSettled, SettleClaim},
+    tombstone::Deleted,
+};
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
 
@@ -88,7 +91,14 @@ async fn settle(
     }
     let command = match settled {
         ClaimSettled::Exists => Command::CommitBucket { bucket, claim: held.claim },
-        ClaimSettled::Absent => Command::ReleaseBucket { bucket, claim: held.claim },
+        ClaimSettled::Absent => {
+            // The bucket may just have been deleted. Without its tombstone, a failover would bring it back.
+            let deleted = Deleted::Bucket { name: bucket.clone(), claim: held.claim };
+            let mut tombstones = cells.held_tombstones(&owner.cell).await?;
+            tombstones.retain(|tombstone| tombstone.account == held.account && tombstone.what == deleted);
+            directory.add_tombstones(tombstones).await?;
+            Command::ReleaseBucket { bucket, claim: held.claim }
+        }
     };
     directory.propose(command).await?;
     Ok(())

@@ -10,7 +10,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::client::{Client, ClientError};
 use futures::FutureExt as _;
-use http::Method;
+use http::{Method, StatusCode};
 use serde::de::IgnoredAny;
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,8 +31,12 @@ impl Cells {
         first_success(cell, answers).await
     }
 
+    /// A cell whose build lacks this call has no tombstones.
     pub async fn held_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        self.pages(cell, "tombstones", Tombstone::path).await
+        match self.pages(cell, "tombstones", Tombstone::path).await {
+            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(Vec::new()),
+            result => result,
+        }
     }
 
     pub async fn held_configuration(&self, cell: &CellId) -> Result<HeldConfiguration, CellError> {

@@ -19,6 +19,7 @@ use bulkhead_model::{
         error::ApiError,
     },
     holdings::{Adder, HoldingsSum},
+    tombstone::Tombstone,
 };
 use bulkhead_moves::{
     call::{self, Call},
@@ -44,6 +45,8 @@ pub struct FakeCell {
     /// Buckets that exist, by name.
     pub buckets: BTreeSet<String>,
     pub settled: Vec<SettleClaim>,
+    /// `None` if the cell's build has no tombstones.
+    pub tombstones: Option<Vec<Tombstone>>,
     /// Locks on the data of every account.
     pub locks: AccountLocks,
     pub lifecycle: CellLifecycle,
@@ -105,6 +108,7 @@ pub fn routes(cell: Shared) -> Router {
         .route("/admin/v1/holdings", get(holdings))
         .route("/admin/v1/holdings/accounts", get(held_accounts))
         .route("/admin/v1/holdings/buckets", get(held_buckets))
+        .route("/admin/v1/holdings/tombstones", get(tombstones))
         .with_state(cell)
 }
 
@@ -345,6 +349,11 @@ async fn delete_key(State(cell): State<Shared>, Path((_, key)): Path<(AccountId,
     done(&cell, |cell| {
         cell.keys.remove(&key);
     })
+}
+
+async fn tombstones(State(cell): State<Shared>, uri: http::Uri) -> Result<axum::Json<Vec<Tombstone>>, StatusCode> {
+    let all = cell.lock().tombstones.clone().ok_or(StatusCode::NOT_FOUND)?;
+    Ok(axum::Json(if uri.query().is_none() { all } else { Vec::new() }))
 }
 
 async fn settle(

@@ -11,7 +11,11 @@ use crate::{
     limits::{CLAIM_PENDING, CREATION_GRACE},
     testing::World,
 };
-use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, api::control_plane::AccountState};
+use bulkhead_model::{
+    AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch,
+    api::control_plane::AccountState,
+    tombstone::{Deleted, Tombstone},
+};
 use http::StatusCode;
 use std::time::Duration;
 
@@ -167,4 +171,23 @@ async fn a_claim_stays_pending_while_its_cell_does_not_answer() {
     world.pass(CLAIM_PENDING);
     settle_claims(&world).await;
     assert!(read::bucket(&world.cx.directory.local_view(), "photos").expect("readable").is_some());
+}
+
+#[tokio::test]
+async fn pending_claim_of_a_deleted_bucket_is_released_with_its_tombstone() {
+    let world = World::start().await;
+    active_account(&world).await;
+    for bucket in ["deleted", "never-created"] {
+        world.propose(Command::ClaimBucket { bucket: bucket.into(), account: account() }).await;
+    }
+    let what = Deleted::Bucket { name: "deleted".into(), claim: ClaimId(1) };
+    world.cell.lock().tombstones = Some(vec![Tombstone { account: account(), what, epoch: Epoch(1) }]);
+    world.pass(CLAIM_PENDING);
+    settle_claims(&world).await;
+
+    let view = world.cx.directory.local_view();
+    let is_deleted =
+        |bucket| read::tombstones::is_bucket_deleted(&view, account(), bucket, Epoch(1)).expect("readable");
+    assert_eq!([("deleted", ClaimId(1)), ("never-created", ClaimId(2))].map(is_deleted), [true, false]);
+    assert!(unsettled(&world).is_empty());
 }

@@ -224,8 +224,7 @@ impl Keeper {
         for group in cells.chunks(CELLS_LISTED_AT_ONCE) {
             let answers = join_all(group.iter().map(|cell| self.cells.held_tombstones(cell))).await;
             for (cell, answer) in group.iter().zip(answers) {
-                let held = if_supported(answer)?.unwrap_or_default();
-                let lacking = lacking(&self.directory.view().await?, cell, held)?;
+                let lacking = lacking(&self.directory.view().await?, cell, answer?)?;
                 for some in lacking.chunks(ADOPTED_BUCKETS) {
                     self.directory.add_tombstones(some.to_vec()).await?;
                     census.has_changed = true;
