@@ -189,9 +189,12 @@ impl ChunkStore {
         &self.shared.repairs
     }
 
-    /// Notes that this node was asked for a chunk that it lacks. Repair finds out whether it should have it.
+    /// Notes that this node lacks a chunk. Repair finds out whether the chunk is needed.
     pub fn lacks_here(&self, id: ChunkId) {
-        self.shared.lacks(id, self.shared.node);
+        // The search for a lost chunk asks every node repeatedly, so the others would never count as complete.
+        if self.topology().is_none() || self.is_placed_here(id) {
+            self.shared.lacks(id, self.shared.node);
+        }
     }
 
     /// Writes what is queued and seals the open extent.

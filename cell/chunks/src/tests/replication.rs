@@ -138,6 +138,16 @@ async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
 }
 
 #[tokio::test]
+async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
+    let fourth = Member { node: NodeId(4), ..members().remove(0) };
+    let cell = cell_of([members(), vec![fourth]].concat()).await;
+
+    cell.stores.iter().for_each(|store| store.lacks_here(id(1)));
+
+    assert_eq!(cell.stores.iter().map(|store| store.repairs().here()).sum::<usize>(), 3);
+}
+
+#[tokio::test]
 async fn a_failed_local_disk_is_outvoted_by_the_others() {
     let cell = cell().await;
     cell.disks[0].plan(crate::disk::Fault::Sync(0));
