@@ -248,30 +248,46 @@ async fn read_slice(
 ) -> Result<Vec<Bytes>, OpError> {
     let Slice { blob, chunk, range } = slice;
     let _held = caller.stage(Cost::of_read(u64::from(range.end - range.start))).await?;
-    let get = |stored| cell.chunks.get_parts(chunk_id(*blob, chunk.index), stored, cell.chunk_deadline());
+    let id = chunk_id(*blob, chunk.index);
+    let get = |stored| cell.chunks.get_parts(id, stored, cell.chunk_deadline());
     let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
+
     let stored = get(chunk.stored_range(range)).await?;
-    let decrypt = |stored| BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored);
-    let error = match decrypt(stored) {
+    let decrypted = BlobCipher::new(secret, origin).decrypt_parts(*chunk, range, stored);
+    let error = match decrypted {
         Ok(plain) => return Ok(plain),
         Err(error) => altered(*blob, *chunk, error),
     };
 
-    let mut others =
-        cell.chunks.alternatives(chunk_id(*blob, chunk.index), chunk.stored_range(range), cell.chunk_deadline());
+    let owner = caller.routed.map_or(caller.account, |(account, _)| account);
+    let plain = decrypt_alternative(cell, owner, (secret, origin), slice).boxed().await;
+    Ok(vec![plain.ok_or(error)?])
+}
+
+/// Reads a slice that has failed decryption from the other copies or shards, and replaces the wrong ones.
+pub async fn decrypt_alternative(
+    cell: &NodeContext,
+    owner: AccountId,
+    (secret, origin): (&Secret, BlobId),
+    slice: &Slice,
+) -> Option<Bytes> {
+    let Slice { blob, chunk, range } = slice;
+    let id = chunk_id(*blob, chunk.index);
+    let cipher = BlobCipher::new(secret, origin);
+
+    let mut others = cell.chunks.alternatives(id, chunk.stored_range(range), cell.chunk_deadline());
     while let Some(stored) = others.next().await {
-        if let Ok(plain) = decrypt(vec![stored]) {
-            correct(cell, caller, &BlobCipher::new(secret, origin), slice).boxed().await;
-            return Ok(plain);
+        if let Ok(plain) = cipher.decrypt(*chunk, range, stored) {
+            correct(cell, owner, &cipher, slice).await;
+            return Some(plain);
         }
     }
-    Err(error)
+    None
 }
 
 /// Repairs the chunk of `slice` from a version of it that decrypts completely. After a failure, the next read tries again.
-async fn correct(cell: &NodeContext, caller: &Caller, cipher: &BlobCipher, slice: &Slice) {
+async fn correct(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &Slice) {
     let id = chunk_id(slice.blob, slice.chunk.index);
-    let owner = caller.routed.map_or(caller.account, |(account, _)| account);
     let whole = 0..slice.chunk.len;
     let deadline = cell.chunk_deadline();
 

@@ -48,6 +48,21 @@ def test_read_replaces_a_wrong_shard_and_a_drill_finds_those_that_were_backed_up
 
 
 @one_cell
+def test_replication_reads_the_only_copy_of_a_pack_that_decrypts(fleet, account):
+    for bucket in ("seed", "source", "destination"):
+        account.bucket(bucket, versions=True)
+        enable(account, bucket)
+    body = account.fill("seed", 1)["k0"]
+    for record in sorted(wait_for_copies(fleet, account, 3), key=str)[:2]:
+        record.corrupt(UNDETECTABLE)
+
+    account.replicate("source", "destination")
+    for key in "abcdef":
+        account.s3.put_object(Bucket="source", Key=key, Body=body)
+        wait("the replica", lambda key=key: read(account.s3, "destination", key) == body)
+
+
+@one_cell
 @blueprint(chunk_bytes=MIB)
 def test_rewritten_pack_is_repaired_from_the_backup_of_its_predecessor(fleet, account):
     account.bucket("data", lock=True)

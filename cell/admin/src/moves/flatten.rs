@@ -17,6 +17,7 @@ use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_cell_ops::{
     encryption::{Secret, blocks::BlobCipher},
     range::{Slice, Slices, chunk_id},
+    store::decrypt_alternative,
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::call::{Blob, Chunk, Failure};
@@ -55,7 +56,8 @@ impl Moves {
         let (start, Slice { blob, chunk, .. }) =
             locate(&flat.layout, blob.into(), index).ok_or(Refusal::NotImported)?;
         let key = self.open_account_key(view, account).await?.ok_or(Refusal::KeysChanged)?;
-        let Some(plain) = self.read_plain(&stored, Some(&key.secret), start..start + u64::from(chunk.len)).await?
+        let Some(plain) =
+            self.read_plain(account, &stored, Some(&key.secret), start..start + u64::from(chunk.len)).await?
         else {
             return Ok(Chunk::skipped());
         };
@@ -66,6 +68,7 @@ impl Moves {
     /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are unrecoverable.
     pub(super) async fn read_plain(
         &self,
+        account: AccountId,
         object: &Object,
         secret: Option<&Secret>,
         range: Range<u64>,
@@ -76,16 +79,21 @@ impl Moves {
                 plain.extend((0..len).map(|_| 0_u8));
                 continue;
             };
-            let cipher = secret.map(|secret| BlobCipher::new(secret, source.origin));
-            for Slice { blob, chunk, range } in Slices::new(vec![source.segment], offset..offset + len, u32::MAX) {
-                let id = chunk_id(blob, chunk.index);
-                let stored = if cipher.is_some() { chunk.stored_range(&range) } else { range.clone() };
+            for slice in Slices::new(vec![source.segment], offset..offset + len, u32::MAX) {
+                let Slice { blob, chunk, range } = &slice;
+                let id = chunk_id(*blob, chunk.index);
+                let stored = if secret.is_some() { chunk.stored_range(range) } else { range.clone() };
                 let mut bytes = match chunks.get(id, stored, self.cell.chunk_deadline()).await {
                     Err(GetError::Missing { .. }) if chunks.repairs().is_unrecoverable(id) => return Ok(None),
                     read => read?,
                 };
-                if let Some(cipher) = &cipher {
-                    bytes = cipher.decrypt(chunk, &range, bytes).map_err(|_| MoveError::NotAuthentic)?;
+                if let Some(secret) = secret {
+                    let mut decrypted = BlobCipher::new(secret, source.origin).decrypt(*chunk, range, bytes).ok();
+                    if decrypted.is_none() {
+                        decrypted =
+                            Box::pin(decrypt_alternative(&self.cell, account, (secret, source.origin), &slice)).await;
+                    }
+                    bytes = decrypted.ok_or(MoveError::NotAuthentic)?;
                 }
                 plain.extend_from_slice(&bytes);
             }

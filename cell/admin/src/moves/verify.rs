@@ -101,7 +101,7 @@ impl Moves {
         let (span, expected) = span_at(object, position.offset);
         let range = position.offset..span.end.min(position.offset + INSPECTED_BYTES);
         let len = range.end - range.start;
-        let plain = self.decrypt_range(view, object, secret.as_ref(), range.clone()).await?;
+        let plain = self.decrypt_range(view, account, object, secret.as_ref(), range.clone()).await?;
         position.offset = range.end;
         let Some((stored, expected)) = object.checksum.as_ref().zip(expected) else { return Ok(len) };
 
@@ -129,12 +129,13 @@ impl Moves {
     async fn decrypt_range(
         &self,
         view: &IndexView,
+        account: AccountId,
         object: &Object,
         secret: Option<&Secret>,
         range: Range<u64>,
     ) -> Result<Bytes, MoveError> {
         let Layout::Inline(blob) = object.layout else {
-            let plain = self.read_plain(object, secret, range).await?;
+            let plain = self.read_plain(account, object, secret, range).await?;
             return Ok(plain.ok_or_else(|| Failure::Permanent("some of its data is missing".into()))?.into());
         };
         let mut body = view.inline_body(blob)?;

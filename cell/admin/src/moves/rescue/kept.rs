@@ -67,7 +67,7 @@ impl Moves {
         }
         let Layout::Inline(blob) = object.layout else {
             let range = offset..object.len.min(offset + u64::from(self.cell.cut.chunk_bytes));
-            let plain = self.read_plain(&object, secret.as_ref(), range).await?;
+            let plain = self.read_plain(account, &object, secret.as_ref(), range).await?;
             return Ok(Chunk::new(plain.ok_or_else(|| permanent("the version is damaged on all nodes"))?.into()));
         };
         let [offset, len] = [offset, object.len].map(|bytes| u32::try_from(bytes).expect("an inline body is small"));
