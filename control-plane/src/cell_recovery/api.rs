@@ -121,7 +121,7 @@ async fn blocked(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, Che
                 "it arrived after the last change of the surviving index, so its older data may be missing too. To \
                  serve what is left, run `bulkhead cell recover {cell} --accept-incomplete {account_id}`"
             ),
-            Verdict::Departing => continue,
+            Verdict::Departing(_) | Verdict::Returning(_) => continue,
             _ => return Ok(Vec::new()),
         };
         blocked.push(BlockedAccount { account_id, why });

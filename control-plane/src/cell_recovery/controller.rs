@@ -77,7 +77,13 @@ async fn check(
     recovered_at: Timestamp,
 ) -> Result<bool, CheckError> {
     match accounts::judge(cx, cell, &unchecked).await? {
-        Verdict::Blocked(_) | Verdict::Incomplete(_) | Verdict::Departing => return Ok(false),
+        Verdict::Blocked(_) | Verdict::Incomplete(_) => return Ok(false),
+        Verdict::Departing(running) => {
+            return accounts::finish_departure(cx, unchecked.account, &running).await.map(|()| false);
+        }
+        Verdict::Returning(running) => {
+            return accounts::cancel_return(cx, unchecked.account, &running).await.map(|()| false);
+        }
         Verdict::IncompleteArrival(arrival) => {
             return accounts::end_arrival(cx, unchecked.account, &arrival).await.map(|()| false);
         }

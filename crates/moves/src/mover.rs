@@ -275,11 +275,12 @@ impl Mover {
                 self.undo.keep(source).await?;
                 source.order(Order::Keep { epoch: now.epoch }, Terms { served_from, ..Terms::default() }).await
             };
-            // A source that was recovered from an older index may never have served the account.
-            if let Err(failure) = keep.await
-                && matches!(source.status().await?.presence, Presence::Serving { .. } | Presence::Fenced { .. })
-            {
-                return Err(failure);
+            if let Err(failure) = keep.await {
+                if let Presence::Serving { .. } | Presence::Fenced { .. } = source.status().await?.presence {
+                    return Err(failure);
+                }
+                // A source that was recovered from an older index may never have served the account.
+                tracing::warn!(account = %source.account, %failure, "the source of a move may have kept no copy");
             }
         }
         FailPoint::MoveStep.pass();

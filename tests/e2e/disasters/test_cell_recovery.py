@@ -114,6 +114,25 @@ def test_account_whose_departure_is_lost_stays_in_its_new_cell_and_can_return(fl
 
 
 @pytest.mark.release
+def test_outdated_copy_becomes_stale_although_the_directory_is_on_hold(fleet, account, bodies):
+    source, target = account.cell(), account.other_cell()
+    wait_until_applied(fleet, source)
+    fleet.run("node", "stop", f"{source}-3")
+    bodies |= wait("a write that the node misses", lambda: account.fill("data", 1, prefix="missed"))
+    wait("the move", lambda: fleet.run("account", "move", account.id, "--to", target))
+    fleet.run("control-plane", "backup", "directory.copy")
+    leave_only_outdated_node(fleet, source)
+    fleet.lose_directory()
+
+    fleet.run("control-plane", "recover", "directory.copy", "--wait", 1, check=False)
+    wait("the routing table", lambda: fleet.run("control-plane", "recovery", "--finish"))
+    wait_for_plan(fleet, source)
+    fleet.run("cell", "recover", source, "--yes")
+    assert [copy["follows"] for copy in fleet.json("account", "moves")["copies"]] == [False]
+    account.assert_holds("data", bodies)
+
+
+@pytest.mark.release
 def test_move_finishes_if_its_recovered_source_never_had_the_account(fleet):
     fleet.run("node", "stop", "c1-3")
     fleet.run("cell", "close", "c2")

@@ -42,8 +42,10 @@ pub enum Verdict {
     Leave,
     /// The account was moving here, and the index lacks some of it.
     IncompleteArrival(Move),
-    /// A move out of the cell is about to finish.
-    Departing,
+    /// A move out of the cell has switched, and must be finished.
+    Departing(Move),
+    /// A move back relies on what the cell has kept of the account, and must be cancelled.
+    Returning(Move),
     /// The account has left after the index's last change, at which it had this epoch.
     Departed(Epoch),
     /// The index has missed the account's arrival at this epoch, so it may also lack older data. There is no other copy.
@@ -98,7 +100,7 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
         (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
         (Presence::Fenced { epoch: own }, _) if own > epoch => return Ok(Verdict::Leave),
         (Presence::Copy { .. } | Presence::Absent { .. }, Some(arrival)) => {
-            return judge_arrival(cx, account, arrival, &status).await;
+            return judge_arrival(cx, unchecked, arrival, &status).await;
         }
         (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::Leave),
         (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }, _) => {}
@@ -141,14 +143,22 @@ fn judge_departure(
     epoch: Epoch,
 ) -> Result<Verdict, StoreError> {
     let account = unchecked.account;
-    // A failover or the directory's recovery may still need the account to be fenced here.
-    let is_deposed = read::moves::copy(view, account, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
-    if !unchecked.was_resident || is_deposed || read::is_on_hold(view)? {
+    let copy = read::moves::copy(view, account, cell)?;
+    // The account stays fenced until the unsent writes of a failover are saved.
+    if !unchecked.was_resident || copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed)) {
         return Ok(Verdict::Leave);
     }
 
+    let is_on_hold = read::is_on_hold(view)?;
     Ok(match (read::moves::running(view, account)?, presence) {
-        (Some(running), _) if running.state.from == *cell && running.purpose != Purpose::Failover => Verdict::Departing,
+        (Some(running), _) if running.state.from == *cell && running.purpose != Purpose::Failover => {
+            Verdict::Departing(running.state)
+        }
+        (Some(running), Presence::Copy { .. }) if running.state.to == *cell && !is_on_hold => {
+            Verdict::Returning(running.state)
+        }
+        // The directory may have forgotten a failover. Its recovery deposes the cell.
+        (_, Presence::Fenced { .. }) if is_on_hold && copy.is_none() => Verdict::Leave,
         (Some(running), _) if [&running.state.from, &running.state.to].contains(&cell) => Verdict::Leave,
         (_, Presence::Fenced { epoch: own } | Presence::Copy { began: own }) if own < epoch => Verdict::Departed(own),
         _ => Verdict::Leave,
@@ -165,13 +175,15 @@ async fn fenced_source(cx: &Context, account: AccountId, arrival: &Move) -> Resu
 /// A move was decided, but the index has not activated the copy. A source that is still fenced has all of the account.
 async fn judge_arrival(
     cx: &Context,
-    account: AccountId,
+    unchecked: &UncheckedAccount,
     arrival: &Move,
     target: &Status,
 ) -> Result<Verdict, CheckError> {
+    let account = unchecked.account;
     let from = &arrival.from;
     let Some(source) = fenced_source(cx, account, arrival).await? else {
-        let is_partial = matches!(target.presence, Presence::Absent { .. })
+        let is_partial = unchecked.was_resident
+            || matches!(target.presence, Presence::Absent { .. })
             || link(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
         return Ok(if is_partial { Verdict::IncompleteArrival(arrival.clone()) } else { Verdict::Leave });
     };
@@ -190,6 +202,23 @@ pub async fn end_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Re
         source.order(Order::Keep { epoch: arrival.epoch }, Terms::default()).await?;
     }
     moves::plan::record(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
+    Ok(())
+}
+
+/// Finishes a move out of the cell. The controller of moves does not run while the directory is on hold.
+pub async fn finish_departure(cx: &Context, account: AccountId, departure: &Move) -> Result<(), CheckError> {
+    let Step::Switched { claims } = departure.step else { return Ok(()) };
+    if let Some(target) = cx.cells.link(&departure.to, account).await? {
+        let activate = Order::Activate { began: departure.began, epoch: departure.home().1 };
+        target.order(activate, Terms { claims, ..Terms::default() }).await?;
+    }
+    moves::plan::record(cx, account, departure.epoch, Event::Finish { pause_ms: None }).await?;
+    Ok(())
+}
+
+pub async fn cancel_return(cx: &Context, account: AccountId, running: &Move) -> Result<(), CheckError> {
+    let gives_up = Some(format!("cell {} was recovered from an older index; start the move again", running.to));
+    moves::plan::record(cx, account, running.epoch, Event::Retreat { gives_up }).await?;
     Ok(())
 }
 

@@ -33,7 +33,10 @@ use axum::{
 };
 use bulkhead_api::{AccountMove, AddStandby, BeginFailover, Failover, SetRegions, Standby, StandbyState};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::call::{self, Lag};
+use bulkhead_moves::{
+    Presence,
+    call::{self, Lag},
+};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -255,7 +258,10 @@ async fn fail_over(
     let (mut furthest, mut why) = (None, "no complete standby was found; see `bulkhead account standby`".to_owned());
     for cell in following {
         match moves::plan::status(&cx, &cell, id).await {
-            Ok(status) if status.read_to.is_none() => why = format!("cell {cell} has lost its copy"),
+            // A fenced account is what a cell's recovery has left of the time before a switchover.
+            Ok(status) if status.read_to.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
+                why = format!("cell {cell} has lost its copy");
+            }
             Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
             Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
         }
