@@ -284,7 +284,7 @@ fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
     Ok(Some(RunFile { instance, ..run }))
 }
 
-/// Starts a process. Returns `None` if it has ended already: a fast one may have done its work, and the others have left the reason in their log.
+/// Starts a process, which may already have ended when this returns. Returns `None` if `/proc` cannot be read.
 fn spawn(spec: &Spec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
@@ -302,7 +302,7 @@ fn spawn(spec: &Spec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
         command.env(WORKERS, workers(thread::available_parallelism().map_or(1, usize::from)).to_string());
     }
     let child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
-    Ok(child.id().and_then(Instance::of))
+    Ok(child.id().and_then(Instance::of_child))
 }
 
 /// Number of tokio worker threads in each process. Passed on if set, else [`workers`] chooses it.

@@ -65,6 +65,12 @@ impl Instance {
         Self::read(Path::new("/proc"), pid).ok()?
     }
 
+    /// A process that was just started. If it has ended already, the result matches no process but still records the start.
+    pub fn of_child(pid: u32) -> Option<Self> {
+        let ended = Self { pid, start_ticks: 0, boot: String::new() };
+        Some(Self::read(Path::new("/proc"), pid).ok()?.unwrap_or(ended))
+    }
+
     fn read(proc: &Path, pid: u32) -> io::Result<Option<Self>> {
         let stat = match fs::read_to_string(proc.join(format!("{pid}/stat"))) {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => return Ok(None),
@@ -206,6 +212,12 @@ mod tests {
         let earlier = Instance { start_ticks: own.start_ticks - 1, ..own.clone() };
         let before_reboot = Instance { boot: "another".into(), ..own };
         assert!(!earlier.is_alive() && !before_reboot.is_alive());
+    }
+
+    #[test]
+    fn child_that_has_already_ended_is_still_recorded() {
+        let ended = Instance::of_child(u32::MAX).expect("`dev up` counts the exits of a node by its instances");
+        assert!(!ended.is_alive());
     }
 
     #[test]
