@@ -81,10 +81,14 @@ pub async fn replace_node(
     let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
     let stay: Vec<NodeId> = voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
+    // An interrupted attempt has removed the old node, which leaves an even number of voters.
+    let is_retry = voters.contains(&new.node)
+        || voters.len().is_multiple_of(2)
+        || replica.status().learners.iter().any(|learner| learner.node == new.node);
     if voters.contains(&old) {
         // First without the old node: the new one may have its address.
         replica.set_voters(&stay).await.map_err(refused)?;
-    } else if !voters.contains(&new.node) && voters.len() != stay.len() {
+    } else if !is_retry {
         return Err(Failure::not_found(format!("the control plane has no node {old}")));
     }
     replica.add_learner(&new).await.map_err(refused)?;

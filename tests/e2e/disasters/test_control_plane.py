@@ -111,6 +111,7 @@ def test_lost_directory_is_recovered_without_interrupting_tenants(fleet, account
 
 @dev_options("--control-planes", 3)
 def test_control_plane_node_that_lost_its_data_is_replaced(fleet):
+    assert "has no node 7" in fleet.fails("control-plane", "replace-node", 7, "--new", 8, "--az", "az-a", "--peer", fleet.s3_address)
     fleet.run("node", "kill", "control-plane-2")
     shutil.rmtree(Path(fleet.data, "control-plane-2"))
     fleet.fails("node", "start", "control-plane-2")
