@@ -100,6 +100,11 @@ pub enum Command {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+        let waits = match &self {
+            Self::Start { wait, .. } | Self::Finish { wait, .. } | Self::Rollback { wait } => wait.wait > 0,
+            Self::Status { wait } => *wait > 0,
+            Self::Pause | Self::Resume => false,
+        };
         let status = match self {
             Self::Start { build, bake_seconds, requests, no_new_cell, finish, wait } => {
                 let program = build.map_or_else(std::env::current_exe, Ok).map_err(at(Path::new("bulkhead")))?;
@@ -118,7 +123,8 @@ impl Command {
                 watch(api, wait).await?
             }
         };
-        Ok(Output::of(text, &status))
+        let has_expired = waits && status.rollout.as_ref().is_some_and(BuildRollout::is_under_way);
+        Ok(Output::of(text, &status).ending_with(has_expired.into()))
     }
 }
 
