@@ -8,7 +8,13 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, redundancy, start_keys};
+use crate::{
+    clock,
+    config::Config,
+    disks,
+    endpoint::{PublicEndpoint, Routes},
+    redundancy, start_keys,
+};
 use bulkhead_cell_admin::{
     Admin,
     disks::{AdoptDisks, LabelDisks},
@@ -125,6 +131,7 @@ impl Node {
         let (replica, chunks, start_room) = open_stores(&config, disks, &wire, &env).await?;
         chunks.configure(&config.blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
+        let (routes, index) = Routes::start(&config, index, &wire, &env);
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
         let names = Names::new(control_plane.clone(), env.clock.clone());
@@ -180,7 +187,7 @@ impl Node {
             env: env.clone(),
             waits: waits_for(&cell, &limiter),
         };
-        let endpoint = PublicEndpoint::new(&config, Arc::clone(&admin.waits));
+        let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&admin.waits));
         let fleet_key = bulkhead_cell_s3::FleetKey::new(&config.control_plane_token);
         let s3 = bulkhead_cell_s3::service(cell, key, fleet_key, Protection { limiter, poison }, &s3_identity(&config));
         let servers = serve(&config, &wire, Services { peer: peer_routes, admin, metrics, s3 }, &endpoint).await?;
@@ -250,7 +257,7 @@ async fn serve(
     let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
     let [peer_options, admin_options, s3_options] =
         [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(wire));
-    let peer = services.peer.merge(node_summary);
+    let peer = services.peer.merge(node_summary).merge(endpoint.peer_routes(config.peer_token.clone()));
     let peer = listen("peer", file.peer, http::serve(&cell.env, file.peer, peer_options, peer)).await?;
     // Before the admin listener, so that a node that reports ready also accepts clients.
     let admin = admin.merge(cell_summary).merge(endpoint.start(config, cell.clone(), services.s3, wire).await);

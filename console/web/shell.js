@@ -1,9 +1,11 @@
 // The sidebar: navigation, the signed-in identity, and the colour theme.
 
+import { queryApi } from "./lib/aws.js";
 import { config } from "./lib/config.js";
 import { h } from "./lib/dom.js";
 import { session, signOut } from "./lib/session.js";
 import { iconButton } from "./ui/buttons.js";
+import { formDialog } from "./ui/dialog.js";
 import { icon } from "./ui/icons.js";
 
 /** @import { Area } from "./lib/session.js" */
@@ -78,8 +80,22 @@ function identity(area) {
     { class: "identity" },
     h("div", { title: area === "tenant" ? tenant?.arn : name }, h("strong", {}, name), h("small", {}, detail)),
     iconButton("contrast", "Switch between light and dark", toggleTheme),
-    iconButton("exit", "Sign out", signOut),
+    iconButton("exit", "Sign out", revokeAndSignOut),
   );
+}
+
+async function revokeAndSignOut() {
+  try {
+    if (session("tenant")) await queryApi("sts", "RevokeSession", {}, { signal: AbortSignal.timeout(10_000) });
+  } catch (error) {
+    // A session that has already ended is forgotten by now.
+    if (session("tenant")) {
+      const text = `The session could not be revoked, so it stays valid until it expires. ${error}`;
+      formDialog({ title: "Sign out", submit: "Sign out anyway", onSubmit: async () => signOut() }, h("p", {}, text));
+      return;
+    }
+  }
+  signOut();
 }
 
 export function applyTheme() {

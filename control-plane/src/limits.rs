@@ -299,6 +299,8 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
 pub const HEADROOM_LOW_PERCENT: u64 = 20;
 /// Problems that are kept and shown.
 pub const PROBLEMS_MAX: usize = 1_000;
+/// How long `health` reports a retired cell after its last call. Nodes call at least every 30 seconds.
+pub const RETURNED_CELL_REPORTED: Duration = Duration::from_secs(90);
 /// A router or node of the control plane that has not reported for this long does not run.
 pub const PRESENCE_LOST: Duration = Duration::from_secs(6);
 const _: () =

@@ -1,7 +1,7 @@
 //! One node of the control plane: wires directory, publisher, API and controllers together. Makes no decisions.
 
 use crate::{
-    accounts::controller::{SettleAccounts, purge::Purger},
+    accounts::controller::{SettleAccounts, purge::Purger, restrictions::CollectRestrictions},
     bootstrap::{BootstrapError, BootstrapMode},
     buckets::controller::SettleClaims,
     cell_client::Cells,
@@ -332,6 +332,7 @@ fn start_jobs(
     cx.control(RepairObjects::new(cx.clone()));
     replication::controller::start(cx);
     cx.control_cells(TellCells::new(cx.clone()));
+    cx.control_cells(CollectRestrictions::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     cx.control(FinishCellRecoveries(cx.clone()));
     if probe_seconds > 0 {

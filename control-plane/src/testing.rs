@@ -76,7 +76,7 @@ impl Machine for ReadsUpTo {
     }
 
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
-        DirectoryMachine.apply(view, command)
+        DirectoryMachine.apply_at_version(self.newest_format(), view, command)
     }
 }
 

@@ -134,6 +134,7 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
             index_damage: None,
             recovery: None,
             requests: Vec::new(),
+            pending: Default::default(),
         }
     };
     members.iter().map(summary).collect()

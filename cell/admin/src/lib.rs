@@ -25,6 +25,7 @@ mod purge;
 mod quarantine;
 mod recovery;
 mod reserved;
+mod restrictions;
 mod rewind;
 mod storage;
 pub mod summary;
@@ -170,6 +171,7 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
     let transfers = admin.moves.clone().routes::<Admin>().route_layer(from_fn_with_state(admin.clone(), fleet::check));
     let health = health::routes(metrics, Arc::clone(&admin.waits));
     recovery::routes()
+        .merge(restrictions::routes())
         .route("/admin/v1/form", post(cell::form))
         .route("/admin/v1/status", get(cell::status))
         .route("/admin/v1/replica", get(cell::replica))

@@ -73,6 +73,11 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
     let index_damage = admin.index.replica().damage();
     let recovery = bulkhead_cell_index::cell_recovery::latest(admin.index.local().reader())?;
     let requests = admin.calls.outcomes.recent(admin.env.clock.wall());
+    let view = admin.index.local();
+    let turn = admin.env.clock.wall().0 as usize;
+    let pending = admin.env.tasks.blocking(move || crate::restrictions::pending(&view, turn)).await;
+    // A node with a damaged index must still report that.
+    let pending = pending.ok().and_then(Result::ok).unwrap_or_default();
     Ok(Json(NodeSummary {
         status,
         load,
@@ -83,5 +88,6 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
         index_damage,
         recovery,
         requests,
+        pending,
     }))
 }

@@ -1,4 +1,4 @@
-//! `/admin/v1/accounts/{account}/timers`: paused lifecycle rules, and named keys that are pending deletion.
+//! `/admin/v1/accounts/{account}/timers`: whatever awaits a confirmation, and named keys that are pending deletion.
 
 use super::{Admin, error::AdminError, rewind::served};
 use axum::{
@@ -6,7 +6,15 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
-    command::Command, copy, format::V14, keys, named_key::KeyState, rewind::RewindCommand, view::IndexView,
+    command::Command,
+    copy,
+    encryption::NamedKeyId,
+    format::{V14, V15},
+    keys,
+    named_key::KeyState,
+    restrictions::{self, Item, ItemKind, RestrictCommand},
+    rewind::RewindCommand,
+    view::IndexView,
 };
 use bulkhead_cell_limits::undo::PAUSED_RULES_SHOWN;
 use bulkhead_model::{
@@ -24,7 +32,7 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
 pub(super) async fn confirm(
     State(admin): State<Admin>,
     Path(given): Path<String>,
-    Json(ConfirmRules { bucket }): Json<ConfirmRules>,
+    Json(ConfirmRules { bucket, restore_access }): Json<ConfirmRules>,
 ) -> Result<Json<Timers>, AdminError> {
     let (account, view) = served(&admin, &given).await?;
     admin.needs_format(V14)?;
@@ -34,7 +42,12 @@ pub(super) async fn confirm(
         return Err(AdminError::Missing(format!("account {account} has no bucket {name:?}")));
     }
     drop(view);
-    admin.execute(Command::Rewind(RewindCommand::ConfirmRules { account, bucket })).await?;
+    let command = if admin.index.replica().version() < V15 {
+        Command::Rewind(RewindCommand::ConfirmRules { account, bucket })
+    } else {
+        Command::Restrict(account, RestrictCommand::Confirm { bucket, restores_access: restore_access })
+    };
+    admin.execute(command).await?;
     show(State(admin), Path(given)).await
 }
 
@@ -52,5 +65,32 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
             timers.key_deletions.push(KeyDeletion { key: id.to_string(), at: deletion.due() });
         }
     }
+
+    let paused = restrictions::paused(view.reader(), account)?;
+    let withdrawn = restrictions::withdrawn(view.reader(), account)?;
+    timers.paused_deliveries = paused.iter().filter(|item| item.is_delivery()).map(describe).collect();
+    timers.withdrawn_access = withdrawn.iter().map(|withdrawn| describe(&withdrawn.item)).collect();
+    timers.paused_deliveries.sort();
+    timers.withdrawn_access.sort();
     Ok(timers)
+}
+
+fn describe(item: &Item) -> String {
+    let name = String::from_utf8_lossy(&item.name);
+    let kind = match item.kind {
+        ItemKind::KmsKey => return format!("KMS key {}", NamedKeyId(item.name[..].try_into().unwrap_or_default())),
+        ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
+        ItemKind::AccessKey => "access key",
+        ItemKind::Policy => "policy",
+        ItemKind::Group => "group",
+        ItemKind::User => "user",
+        ItemKind::Role => "role",
+        ItemKind::Provider => "identity provider",
+        ItemKind::Queue => "queue",
+        ItemKind::Topic => "topic",
+        ItemKind::BucketAccess => "bucket",
+        ItemKind::Replication => "replication of bucket",
+        ItemKind::Lifecycle => "lifecycle rules of bucket",
+    };
+    format!("{kind} {name}")
 }

@@ -159,4 +159,6 @@ pub enum IdentityChange {
         name: String,
         topic: Option<Topic>,
     },
+    /// Needs format 15.
+    RevokeSession(AccessKeyId),
 }

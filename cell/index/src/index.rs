@@ -10,6 +10,7 @@ use super::{
     record::{UploadEpoch, UploadId},
     view::IndexView,
 };
+use crate::gate::Gate;
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
 use bulkhead_replica::{ProposeError, ReadError, Replica};
 use bulkhead_service::Env;
@@ -56,13 +57,23 @@ pub struct IndexHandle {
     env: Env,
     node: NodeId,
     epochs: Arc<UploadEpochs>,
+    gate: Gate,
 }
 
 impl IndexHandle {
     /// A handle for `node` on its replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
         let epochs = Arc::new(UploadEpochs::new(&env.rng));
-        Self { replica, env, node, epochs }
+        Self { replica, env, node, epochs, gate: Gate::default() }
+    }
+
+    #[must_use]
+    pub fn with_gate(self, gate: Gate) -> Self {
+        Self { gate, ..self }
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.gate
     }
 
     /// Adds the time to `command` and submits it. While this node does not know the cell's time, it sends time 0, which changes nothing:

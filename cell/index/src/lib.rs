@@ -17,6 +17,7 @@ pub mod feed;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod gate;
 pub mod hasher;
 pub mod history;
 pub mod holdings;
@@ -39,6 +40,7 @@ pub mod recovery;
 pub mod relocation;
 pub mod replication;
 pub mod residence;
+pub mod restrictions;
 pub mod rewind;
 pub mod seal;
 pub mod sharing;

@@ -6,6 +6,7 @@ use super::{Job, Progress, blocking};
 use bulkhead_cell_index::{
     command::Refusal,
     queue::{QueueId, command::QueueRefusal, read},
+    restrictions::{ItemKind, is_paused},
 };
 use bulkhead_cell_limits::sns::{SCAN_INTERVAL, SCANNED_QUEUES_MAX, WORKER_TURN, WORKERS_MAX, WORKERS_PER_ACCOUNT_MAX};
 use bulkhead_cell_ops::{
@@ -84,8 +85,8 @@ impl Webhooks {
             let last = page.get(SCANNED_QUEUES_MAX - 1).map(|(account, id, _)| (*account, *id));
             for (account, id, backlog) in page {
                 if let Some(name) = backlog.name.filter(|name| backlog.messages > 0 && webhook::is_queue(name))
-                    && !view.is_withheld(account)?
-                    && !view.account_settings(account)?.suspended
+                    && index.gate().may_act(view.reader(), account)?
+                    && !is_paused(view.reader(), account, ItemKind::Queue, &name)?
                     && read::has_visible(view.reader(), (account, id), backlog.head.0, now)?
                 {
                     due.push((account, name));

@@ -72,7 +72,15 @@ pub const IDLE_WAL_LOOKS: u32 = 10;
 /// Size of a request body of the admin API.
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
 /// The same for the control plane's recovery notes, which list the cells of the fleet.
-pub const FLEET_NOTES_BYTES_MAX: usize = 384 << 10;
+pub const FLEET_NOTES_BYTES_MAX: usize = 896 << 10;
+/// The restrictions of one account, as JSON.
+pub const RESTRICTIONS_BODY_BYTES_MAX: usize = 2 << 20;
+/// A list of restrictions ends with the account that reaches this size.
+pub const RESTRICTIONS_PAGE_BYTES: usize = 32 << 10;
+/// The accounts of each kind that a node's summary lists.
+pub const PENDING_ACCOUNTS_MAX: usize = 64;
+/// The sessions and share links that an account can revoke in eight days. Signing out can use half of them.
+pub const REVOKED_SESSIONS_MAX: usize = 4_096;
 /// How long a node waits for a peer's part of the cell's summary. The control plane waits twice as long for the whole.
 pub const PEER_SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout of a call of the admin API.

@@ -22,6 +22,9 @@ pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
     if policy.names_replication() && format < bulkhead_cell_index::format::FORMAT_OF_REPLICAS {
         return Err(OpError::NotUpgraded("A policy that refers to replication"));
     }
+    if policy.needs_format_15() && format < bulkhead_cell_index::format::V15 {
+        return Err(OpError::NotUpgraded("A policy with sts:RevokeSession"));
+    }
     if policy.needs_format_14() && format < bulkhead_cell_index::format::V14 {
         return Err(OpError::NotUpgraded("A policy that refers to SQS, SNS or an action that AWS does not have"));
     }

@@ -54,6 +54,15 @@ impl KnownRoutes {
         self.revoked.get(&account).is_some_and(|revocation| revocation.epoch.is_none_or(|other| other >= epoch))
     }
 
+    /// Adds the revocations that another node knows.
+    pub fn adopt(&mut self, other: Self) {
+        self.is_incomplete |= other.is_incomplete;
+        for (account, revocation) in other.revoked {
+            let own = self.revoked.entry(account).or_insert(revocation);
+            *own = std::cmp::max_by_key(*own, revocation, |one| one.version);
+        }
+    }
+
     /// Applies the result of a lookup of `accounts`.
     pub fn update(&mut self, accounts: &[AccountId], routes: &CellRoutes, now: Instant) {
         for account in accounts {

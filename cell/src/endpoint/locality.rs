@@ -4,7 +4,7 @@ use super::{
     checks::Checks,
     routes::{Reply, Routes},
 };
-use bulkhead_cell_index::{feed::PINNED, index::IndexHandle, keys, view::IndexView};
+use bulkhead_cell_index::{feed::PINNED, gate::Routing as _, index::IndexHandle, keys, view::IndexView};
 use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
 use bulkhead_moves::call::cell_of;
@@ -86,9 +86,13 @@ impl Locality for LocalAccounts {
     fn epoch(&self, account: AccountId) -> Option<Epoch> {
         let check = self.checks.last(account).filter(|check| check.is_index_current)?;
         let epoch = self.local_epoch(account)?;
-        let known = self.routes.known.borrow();
-        let is_uncertain = known.is_incomplete && check.reply != Reply::Current;
-        (!is_uncertain && !known.is_revoked(account, epoch)).then_some(epoch)
+        let is_confirmed = match check.reply {
+            Reply::Current => true,
+            Reply::Stale | Reply::None if self.routes.known.borrow().is_incomplete => false,
+            Reply::Stale => true,
+            Reply::None => self.routes.is_confirmed(),
+        };
+        (is_confirmed && !self.routes.is_revoked(account, epoch)).then_some(epoch)
     }
 
     fn is_ready(&self) -> bool {

@@ -1,15 +1,17 @@
 //! The node's part of the cell endpoint: runs [`bulkhead_router::endpoint`] over the local index.
 //!
 //! A move fences the old cell first, so the index alone keeps it safe. A forced failover or a write-off takes an
-//! account without the cell's consent, and needs two more rules:
+//! account without the cell's consent, and needs three more rules:
 //!
 //! - An account with a standby is always relayed to a router ([`locality`]).
 //! - Other accounts are served only after a recent attempt to confirm their routes ([`checks`]). If no server replies,
 //!   the saved routes apply ([`known`]), so the cell works without routers and control plane.
+//! - The saved routes do not apply after a restart until they are [confirmed](confirmation).
 //!
 //! A failure of the endpoint never stops the node, which still serves the routers.
 
 mod checks;
+mod confirmation;
 mod known;
 mod locality;
 mod routes;
@@ -33,7 +35,7 @@ use checks::Checks;
 use futures::FutureExt as _;
 use locality::LocalAccounts;
 use parking_lot::Mutex;
-use routes::Routes;
+pub use routes::Routes;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
@@ -41,6 +43,7 @@ use tokio::sync::Notify;
 pub struct PublicEndpoint {
     file: File,
     waits: Waits,
+    routes: Arc<Routes>,
     state: Mutex<State>,
     relay_test_requested: Notify,
 }
@@ -50,18 +53,17 @@ struct State {
     listening: Option<Listening>,
     problem: Option<String>,
     relay_problem: Option<String>,
-    routes: Option<Arc<Routes>>,
     is_stopping: bool,
 }
 
 impl PublicEndpoint {
-    pub fn new(config: &Config, waits: Waits) -> Arc<Self> {
+    pub fn new(config: &Config, routes: Arc<Routes>, waits: Waits) -> Arc<Self> {
         let problem = config.endpoint_problem.clone();
         if let Some(problem) = &problem {
             tracing::error!(problem, "the cell endpoint is disabled; fix its configuration and restart the node");
         }
         let state = Mutex::new(State { problem, ..State::default() });
-        Arc::new(Self { file: config.file.clone(), waits, state, relay_test_requested: Notify::new() })
+        Arc::new(Self { file: config.file.clone(), waits, routes, state, relay_test_requested: Notify::new() })
     }
 
     /// Opens the listeners, or keeps trying in the background. Returns routes for the admin listener.
@@ -75,7 +77,7 @@ impl PublicEndpoint {
         let admin = self.admin_routes(config.admin_token.clone());
         let Some(options) = self.file.endpoint.clone() else { return admin };
         let NodeContext { index, env, settings, .. } = cell;
-        let routes = Arc::new(Routes::open(config, options.routers.clone(), wire, env.clone()));
+        let routes = Arc::clone(&self.routes);
         let checks = Arc::new(Checks::new(env.clock.clone()));
         let locality = LocalAccounts::new(index.clone(), env.clock.clone(), Arc::clone(&routes), Arc::clone(&checks));
         let host = Host {
@@ -90,11 +92,9 @@ impl PublicEndpoint {
         };
         let endpoint = Endpoint::new(host, &options, s3);
         let admin = admin.merge(endpoint.admin_routes());
-        self.state.lock().routes = Some(Arc::clone(&routes));
         Self::follow_addresses(&env, endpoint.clone(), Arc::clone(&routes));
-        spawn(&env, "endpoint checks", checks.run(Arc::clone(&routes), index.clone()));
-        spawn(&env, "endpoint relay tests", Arc::clone(self).test_relay(Arc::clone(&routes), env.clock.clone()));
-        spawn(&env, "endpoint discovery", routes.discover(index));
+        spawn(&env, "endpoint checks", checks.run(Arc::clone(&routes), index));
+        spawn(&env, "endpoint relay tests", Arc::clone(self).test_relay(routes, env.clock.clone()));
         if !self.listen(&endpoint, &options).await {
             let (this, clock) = (Arc::clone(self), env.clock.clone());
             spawn(&env, "endpoint listeners", async move {
@@ -141,7 +141,7 @@ impl PublicEndpoint {
         };
         let state = self.state.lock();
         let listening = state.listening.as_ref();
-        let knows_routers = state.routes.as_ref().is_some_and(|routes| !routes.routers().is_empty());
+        let knows_routers = !self.routes.routers().is_empty();
         EndpointStatus {
             cell: self.file.cell.clone(),
             node: self.file.node,

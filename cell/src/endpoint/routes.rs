@@ -1,14 +1,19 @@
 //! Asks the routers and the control plane where accounts are routed, and saves the results.
 
-use super::known::KnownRoutes;
+use super::{confirmation::Confirmation, known::KnownRoutes, spawn};
 use crate::config::Config;
-use bulkhead_cell_index::{holdings, index::IndexHandle};
+use bulkhead_cell_index::{
+    gate::{Gate, Routing},
+    holdings,
+    index::IndexHandle,
+    keys,
+};
 use bulkhead_cell_limits::endpoint::{
     DISCOVERY_INTERVAL, DISCOVERY_RETRY, DISCOVERY_TIMEOUT, LOOKUP_ACCOUNTS_MAX, LOOKUP_HEDGE, LOOKUP_ROUTERS_MAX,
     LOOKUP_TIMEOUT,
 };
 use bulkhead_model::{
-    AccountId, CellId,
+    AccountId, CellId, Epoch,
     api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
 };
 use bulkhead_service::{
@@ -23,7 +28,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 use tokio::{
@@ -43,6 +48,10 @@ pub enum Reply {
 /// A node's view of the fleet's routing.
 pub struct Routes {
     pub known: watch::Sender<KnownRoutes>,
+    /// See [`super::confirmation`].
+    pub(super) is_confirmed: AtomicBool,
+    /// The node started without any account of a fleet. It needs no confirmation, and gives none before it has one.
+    is_new: bool,
     env: Env,
     opened: Instant,
     cell: CellId,
@@ -57,11 +66,40 @@ pub struct Routes {
     saved: Mutex<KnownRoutes>,
 }
 
+/// Every control plane that can confirm routes also stores notes in its cells.
+fn is_in_fleet(index: &IndexHandle) -> bool {
+    !matches!(keys::meta::notes().get(index.local().reader()), Ok(None))
+}
+
+impl Routing for Routes {
+    fn is_confirmed(&self) -> bool {
+        self.is_new || self.is_confirmed.load(Relaxed)
+    }
+
+    fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
+        self.known.borrow().is_revoked(account, epoch)
+    }
+}
+
 impl Routes {
-    pub fn open(config: &Config, configured_routers: Vec<SocketAddr>, wire: &Wire, env: Env) -> Self {
+    /// Starts to follow the routing, and returns the index with a gate that depends on it.
+    pub fn start(config: &Config, index: IndexHandle, wire: &Wire, env: &Env) -> (Arc<Self>, IndexHandle) {
+        let routes = Arc::new(Self { is_new: !is_in_fleet(&index), ..Self::open(config, wire, env.clone()) });
+        if !routes.is_new {
+            let confirmation = Confirmation::new(config, Arc::clone(&routes), index.clone(), wire);
+            spawn(env, "route confirmation", confirmation.run(env.clock.clone()));
+        }
+        spawn(env, "route discovery", Arc::clone(&routes).discover(index.clone(), config.file.endpoint.is_some()));
+        (Arc::clone(&routes), index.with_gate(Gate::new(routes)))
+    }
+
+    fn open(config: &Config, wire: &Wire, env: Env) -> Self {
+        let configured_routers = config.file.endpoint.iter().flat_map(|options| options.routers.clone()).collect();
         let known = KnownRoutes::load(&config.file.data);
         Self {
             known: watch::Sender::new(known.clone()),
+            is_confirmed: AtomicBool::new(false),
+            is_new: false,
             cell: config.file.cell.clone(),
             data: config.file.data.clone(),
             client: Client::new(Some(&config.control_plane_token), wire.client()),
@@ -155,7 +193,7 @@ impl Routes {
     }
 
     /// Changes the routes and saves them. The next call retries a failed save.
-    async fn change(&self, change: impl FnOnce(&mut KnownRoutes)) {
+    pub(super) async fn change(&self, change: impl FnOnce(&mut KnownRoutes)) {
         self.known.send_if_modified(|known| {
             let before = known.clone();
             change(known);
@@ -174,7 +212,11 @@ impl Routes {
     }
 
     /// Polls the control plane for the routers. After a start or a loss of contact, also checks the idle accounts.
-    pub async fn discover(self: Arc<Self>, index: IndexHandle) {
+    async fn discover(self: Arc<Self>, index: IndexHandle, has_endpoint: bool) {
+        while !has_endpoint && !is_in_fleet(&index) {
+            self.env.clock.pause(DISCOVERY_RETRY).await;
+        }
+
         let control_plane = Endpoints::new(self.client.clone(), &self.control_plane);
         let (mut swept, mut last_round) = (Reply::None, self.env.clock.now());
         loop {
@@ -194,7 +236,9 @@ impl Routes {
                 }
             }
             last_round = self.env.clock.now();
-            let is_urgent = self.routers().is_empty() || (swept == Reply::None && reply != Reply::None);
+            let is_urgent = !self.is_confirmed.load(Relaxed)
+                || self.routers().is_empty()
+                || (swept == Reply::None && reply != Reply::None);
             let pause = if is_urgent { DISCOVERY_RETRY } else { DISCOVERY_INTERVAL };
             self.env.clock.pause(pause / 2 + self.env.rng.jitter(pause)).await;
         }
@@ -229,6 +273,7 @@ impl Routes {
             known.is_incomplete &= !(checks_all && worst == Reply::Current);
         })
         .await;
+        self.is_confirmed.fetch_or(checks_all && worst != Reply::None, Relaxed);
         Ok(worst)
     }
 }

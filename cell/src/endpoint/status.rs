@@ -33,8 +33,7 @@ impl PublicEndpoint {
     async fn relay_problem(&self) -> Option<String> {
         self.relay_test_requested.notify_one();
         let known = self.state.lock().relay_problem.clone()?;
-        let routes = self.state.lock().routes.clone()?;
-        tokio::time::timeout(LOOKUP_HEDGE, routes.test_routers()).await.unwrap_or(Some(known))
+        tokio::time::timeout(LOOKUP_HEDGE, self.routes.test_routers()).await.unwrap_or(Some(known))
     }
 
     /// Tests the connection to the routers while the admin status is being polled, so that idle nodes report it too.

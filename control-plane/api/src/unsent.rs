@@ -61,4 +61,7 @@ pub struct KeptBytes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Abandoned {
     pub versions: Vec<String>,
+    /// The number of further versions.
+    #[serde(default)]
+    pub unlisted: usize,
 }

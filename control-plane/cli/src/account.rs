@@ -219,10 +219,10 @@ pub enum Command {
         #[command(flatten)]
         options: rewind::RewindOptions,
     },
-    /// Review paused lifecycle rules and pending KMS key deletions.
+    /// Review paused rules, withdrawn access and pending KMS key deletions.
     ///
-    /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. Review the
-    /// rules, then resume them with --confirm.
+    /// A rewind, a restore or a forced failover pauses lifecycle rules so that they do not delete data unexpectedly. A restore
+    /// also pauses replication and webhooks. Review the rules, then resume them with --confirm.
     #[command(after_help = "Example: bulkhead account timers team-a --confirm")]
     Timers(timers::Command),
     /// Show or change how far back an account can be rewound.

@@ -275,7 +275,9 @@ impl FailOver {
             let begun = api
                 .send(standbys::FAIL_OVER.of(&account_id), &BeginFailover { to: self.to.clone(), force: self.force })
                 .await?;
-            moves::watch(api, begun, self.wait, names, Progress::plain()).await
+            let warning = begun.why.clone().filter(|_| begun.is_failover);
+            let ended = moves::watch(api, begun, self.wait, names, Progress::plain()).await;
+            ended.map(|ended| AccountMove { why: ended.why.or(warning), ..ended })
         };
         match ended.await {
             Ok(AccountMove { state: MoveState::Failed, why, .. }) => {

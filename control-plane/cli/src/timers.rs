@@ -1,4 +1,4 @@
-//! `bulkhead account timers`: lists paused lifecycle rules and pending KMS key deletions.
+//! `bulkhead account timers`: lists and confirms what was paused when an account went back in time.
 //!
 //! Rewinds, restores and forced failovers print the same list.
 
@@ -22,9 +22,12 @@ use serde::Serialize;
 pub struct Command {
     #[command(flatten)]
     accounts: Accounts,
-    /// Resume the paused lifecycle rules. Requires an admin token.
+    /// Resume the paused lifecycle rules, replication rules and webhooks. Requires an admin token.
     #[arg(long)]
     confirm: bool,
+    /// Also grant the listed access again, for example if an attacker had withdrawn it.
+    #[arg(long, requires = "confirm", conflicts_with_all = ["cell", "region"])]
+    restore_access: bool,
     /// Resume only the rules of this bucket.
     #[arg(long, requires = "confirm", conflicts_with_all = ["cell", "region"])]
     bucket: Option<String>,
@@ -49,19 +52,20 @@ impl Command {
             let scope = self.bucket.as_ref().map(|bucket| format!(" of bucket {bucket}")).unwrap_or_default();
             let all = request(api, accounts.clone(), None).await;
             let listed = described(api, &all).await;
+            let access = if self.restore_access { " It also grants the withdrawn access again." } else { "" };
             self.yes.ask(&format!(
-                "{listed}This resumes the paused rules{scope}, which will delete all expired objects."
+                "{listed}This resumes the paused rules{scope}, which will delete expired objects and send data.{access}"
             ))?;
         }
-        let confirm = self.confirm.then_some(ConfirmRules { bucket: self.bucket });
+        let confirm = self.confirm.then_some(ConfirmRules { bucket: self.bucket, restore_access: self.restore_access });
         let all = request(api, accounts, confirm.as_ref()).await;
         let has_failed = all.iter().any(|one| one.error.is_some());
         let mut shown = described(api, &all).await;
         if shown.is_empty() {
-            shown.push_str("No lifecycle rule is paused, and no KMS key is pending deletion.\n");
+            shown.push_str("Nothing is paused, and no KMS key is pending deletion.\n");
         }
         if self.confirm && !has_failed {
-            shown.insert_str(0, "Resumed the lifecycle rules.\n");
+            shown.insert_str(0, "Resumed the paused rules.\n");
         }
         Ok(Output::new(shown, &all).ending_with(has_failed.into()))
     }
@@ -98,9 +102,7 @@ async fn one(api: &Connection, account_id: AccountId, confirm: Option<&ConfirmRu
 async fn described(api: &Connection, all: &[Listed]) -> String {
     let ids: Vec<_> = all
         .iter()
-        .filter(|one| {
-            one.error.is_some() || !one.timers.paused_rules.is_empty() || !one.timers.key_deletions.is_empty()
-        })
+        .filter(|one| one.error.is_some() || one.timers != Timers::default())
         .map(|one| one.account_id)
         .collect();
     let names = api.names(ids).await;
@@ -117,12 +119,22 @@ fn text(all: &[Listed], names: &Names) -> String {
             .extend(error.iter().map(|why| format!("The request for the timers of account {} failed: {why}\n", id())));
     }
     let mut text = String::new();
-    let mut paused = all.iter().filter(|one| !one.timers.paused_rules.is_empty());
-    if let Some(first) = paused.next() {
-        let account = if paused.next().is_none() { first.account_id.to_string() } else { "ACCOUNT".into() };
+    let affected: Vec<_> = all.iter().filter(|one| one.timers != Timers::default()).collect();
+    let account = if let [only] = affected[..] { only.account_id.to_string() } else { "ACCOUNT".into() };
+    let confirm = format!("bulkhead account timers {account} --confirm");
+    if !rules.is_empty() {
         text.push_str("These lifecycle rules are paused because the tenant may have removed them since:\n");
         text.push_str(&table(["account", "bucket", "rules"], rules, ""));
-        text.push_str(&format!("To resume them, run `bulkhead account timers {account} --confirm`.\n"));
+        text.push_str(&format!("To resume them, run `{confirm}`.\n"));
+    }
+    if let Some(table) = resources(all, names, |timers| &timers.paused_deliveries) {
+        text.push_str(&format!("These deliveries are paused:\n{table}To resume them, run `{confirm}`.\n"));
+    }
+    if let Some(table) = resources(all, names, |timers| &timers.withdrawn_access) {
+        text.push_str(&format!(
+            "These resources came back without the access that had been withdrawn from them:\n{table}\
+             To accept this, run `{confirm}`. To grant that access again, add --restore-access.\n"
+        ));
     }
     if !keys.is_empty() {
         text.push_str(
@@ -131,6 +143,14 @@ fn text(all: &[Listed], names: &Names) -> String {
         text.push_str(&table(["account", "key", "destroyed after"], keys, ""));
     }
     text + &errors
+}
+
+fn resources(all: &[Listed], names: &Names, list: fn(&Timers) -> &Vec<String>) -> Option<String> {
+    let mut rows = Vec::new();
+    for one in all {
+        rows.extend(list(&one.timers).iter().map(|name| [names.of(one.account_id), name.escape_debug().to_string()]));
+    }
+    (!rows.is_empty()).then(|| table(["account", "resource"], rows, ""))
 }
 
 fn rule_ids(PausedRules { count, rules, .. }: &PausedRules) -> String {

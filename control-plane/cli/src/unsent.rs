@@ -189,7 +189,7 @@ impl Unsent {
         let what = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
         self.confirmed.demand(what, &self.account.to_string())?;
         let abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
-        let mut text = format!("Abandoned {}.\n", count(abandoned.versions.len(), "unsent write"));
+        let mut text = format!("Abandoned {}.\n", count(abandoned.versions.len() + abandoned.unlisted, "unsent write"));
         abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
         Ok(Output::new(text, &abandoned))
     }

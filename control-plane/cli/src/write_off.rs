@@ -82,8 +82,8 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     let (accounts, buckets) = (count(accounts, "account"), count(buckets, "bucket"));
     format!(
         "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
-         The accounts' bucket names, access keys and email addresses will be freed, and the cell's machines and files \
-         will be removed.\n{ISOLATED_CELL}By continuing, you confirm that no client can reach them."
+         The accounts' access keys and email addresses will be freed, and so will the bucket names of those without a \
+         backup. The cell's machines and files will be removed.\n{ISOLATED_CELL}By continuing, you confirm that no client can reach them."
     )
 }
 

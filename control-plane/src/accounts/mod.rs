@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod apply;
+pub mod command;
 pub mod controller;
 pub mod endpoints;
 pub mod plan;

@@ -7,13 +7,14 @@ use crate::{
     directory::{
         command::{Command, Done},
         keys, read,
-        record::Account,
+        record::{Account, gone::ReservedName},
     },
     http::{
         error::{Failure, Reply},
         extract::{self, Body, Params},
         routes::Routes,
     },
+    transfers::backups::archive::Archive,
 };
 use axum::{
     Json,
@@ -45,6 +46,7 @@ pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     cx.relies_on_directory().await?;
     check_name(&cx.directory.local_view(), &wanted.bucket, wanted.account)?;
+    check_not_in_backup(&cx, &wanted).await?;
     let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
     match cx.directory.propose(command).await? {
         Done::Claimed { claim } => Ok(Json(Claimed { claim })),
@@ -97,8 +99,8 @@ pub async fn release(
     if read::is_on_hold(&cx.directory.view().await?)? {
         return Err(Failure::unavailable("bucket names cannot be released while the directory is being recovered"));
     }
-    if let Some((account, home, has_copies)) = copied_owner(&cx, &bucket, claim).await? {
-        // After a failover, the previous cell may report a deletion that it never sent to the standby.
+    if let Some((account, home, has_copies)) = owner(&cx, &bucket, claim).await? {
+        // The caller may have lost the account in a failover or a write-off, so only its current cell is believed.
         let question = SettleClaim { bucket: bucket.clone(), account, claim };
         if cx.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists {
             return Ok(StatusCode::NO_CONTENT);
@@ -111,12 +113,8 @@ pub async fn release(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The bucket's owner if it has copies in other cells or has ever failed over, and whether it has copies.
-async fn copied_owner(
-    cx: &Context,
-    bucket: &str,
-    claim: ClaimId,
-) -> Result<Option<(AccountId, Account, bool)>, Failure> {
+/// The bucket's owner, and whether it has copies in other cells.
+async fn owner(cx: &Context, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
     let view = cx.directory.view().await?;
     let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
     else {
@@ -124,8 +122,7 @@ async fn copied_owner(
     };
     let has_copies =
         !read::moves::copies(&view, account)?.is_empty() || read::moves::running(&view, account)?.is_some();
-    let is_copied = has_copies || !read::moves::failovers(&view, account)?.is_empty();
-    Ok(read::account(&view, account)?.filter(|_| is_copied).map(|record| (account, record, has_copies)))
+    Ok(read::account(&view, account)?.map(|record| (account, record, has_copies)))
 }
 
 /// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
@@ -137,4 +134,24 @@ pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> 
         }
     }
     Ok(())
+}
+
+/// Refuses a bucket name of a written-off account that can still be restored.
+async fn check_not_in_backup(cx: &Context, wanted: &ClaimBucket) -> Result<(), Failure> {
+    let view = cx.directory.local_view();
+    let reserved = read::get(&view, keys::META, &keys::reserved_name(&wanted.bucket))?;
+    let Some(ReservedName(account)) = reserved.filter(|ReservedName(owner)| *owner != wanted.account) else {
+        return Ok(());
+    };
+
+    // A restore records the account before its buckets.
+    let is_lost = read::account(&view, account)?.is_none() && read::tombstones::purged(&view, account)?.is_none();
+    let may_return = is_lost || read::backups::restoring(&view, account)?.is_some();
+    let Some(target) = read::backups::plan(&view)?.target.filter(|_| may_return) else { return Ok(()) };
+    drop(view);
+
+    if Archive::open(target, &cx.env).await?.chains(account).await?.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::conflict("the bucket name belongs to a written-off account that still has a backup"))
 }

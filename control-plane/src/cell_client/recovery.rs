@@ -1,16 +1,16 @@
 //! Calls used only to recover a lost directory.
 
-use super::{CellError, Cells, first_success};
+use super::{CellError, Cells, first_success, restrictions::if_supported};
 use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_model::{
-    CellId,
+    AccountId, CellId,
     api::cell::{HeldConfiguration, HeldCopy},
     holdings::HoldingsSum,
     tombstone::Tombstone,
 };
 use bulkhead_service::client::{Client, ClientError};
 use futures::FutureExt as _;
-use http::{Method, StatusCode};
+use http::Method;
 use serde::de::IgnoredAny;
 use std::{net::SocketAddr, time::Duration};
 
@@ -33,10 +33,15 @@ impl Cells {
 
     /// A cell whose build lacks this call has no tombstones.
     pub async fn held_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
-        match self.pages(cell, "tombstones", Tombstone::path).await {
-            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(Vec::new()),
-            result => result,
-        }
+        if_supported(self.pages(cell, "tombstones", Tombstone::path).await)
+    }
+
+    /// The cell that a copy has been following. Kept copies and older builds do not know it.
+    pub async fn source_of_copy(&self, cell: &CellId, account: AccountId) -> Result<Option<CellId>, CellError> {
+        let after = AccountId::new(account.value() - 1).map(|before| format!("?after={before}")).unwrap_or_default();
+        let path = format!("/admin/v1/holdings/copies{after}");
+        let page: Vec<HeldCopy> = if_supported(self.on_any_node(cell, Method::GET, &path, None::<&()>).await)?;
+        Ok(page.into_iter().find(|copy| copy.account.account == account).and_then(|copy| copy.follows))
     }
 
     pub async fn held_configuration(&self, cell: &CellId) -> Result<HeldConfiguration, CellError> {

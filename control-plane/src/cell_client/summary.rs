@@ -9,8 +9,8 @@ use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
         cell::{
-            CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, RequestCounts,
-            SUMMARY_PATH,
+            CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, PendingAccounts,
+            RequestCounts, SUMMARY_PATH,
         },
         control_plane::DamagedObject,
         endpoint::EndpointStatus,
@@ -49,6 +49,7 @@ pub struct NodeAnswer {
     pub index_damage: Option<String>,
     pub recovery: Option<IndexRecovery>,
     pub requests: Vec<RequestCounts>,
+    pub pending: PendingAccounts,
 }
 
 impl CellReport {
@@ -64,6 +65,12 @@ impl CellReport {
     /// The latest recovery of the cell's index that any node knows.
     pub fn recovery(&self) -> Option<&IndexRecovery> {
         self.nodes.iter().flat_map(|one| &one.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
+    }
+
+    /// The lists of the node that has applied the most.
+    pub fn pending(&self) -> Option<&PendingAccounts> {
+        let known = self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, &one.pending)));
+        known.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
     }
 
     /// The revision according to the node that has applied the most, or `None` if no node reported one.
@@ -86,6 +93,7 @@ impl From<NodeSummary> for NodeAnswer {
             index_damage,
             recovery,
             requests,
+            pending,
         } = summary;
         let (load, storage, jobs, endpoint) = (Some(load), Some(storage), Some(jobs), Ok(Some(endpoint)));
         Self {
@@ -99,6 +107,7 @@ impl From<NodeSummary> for NodeAnswer {
             index_damage,
             recovery,
             requests,
+            pending,
         }
     }
 }
@@ -161,6 +170,7 @@ impl Cells {
                     index_damage: None,
                     recovery: None,
                     requests: Vec::new(),
+                    pending: PendingAccounts::default(),
                 };
             }
             permit = Some(self.direct.acquire().await.expect("the semaphore is never closed"));
@@ -187,6 +197,7 @@ impl Cells {
             index_damage: None,
             recovery: None,
             requests: Vec::new(),
+            pending: PendingAccounts::default(),
         }
     }
 }

@@ -23,11 +23,19 @@ pub struct HealthWatch {
     pub backup: Option<Arc<SnapshotConfig>>,
     pub latest: Arc<Mutex<Option<Health>>>,
     pub protection: Arc<Mutex<Protection>>,
+    /// The retired cells whose nodes have called, with the time of the last call.
+    pub returned_cells: Arc<Mutex<BTreeMap<CellId, Instant>>>,
 }
 
 impl HealthWatch {
     pub fn new(now: Instant, backup: Option<SnapshotConfig>) -> Self {
-        Self { began: now, backup: backup.map(Arc::new), latest: Arc::default(), protection: Arc::default() }
+        Self {
+            began: now,
+            backup: backup.map(Arc::new),
+            latest: Arc::default(),
+            protection: Arc::default(),
+            returned_cells: Arc::default(),
+        }
     }
 }
 

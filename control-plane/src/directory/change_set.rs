@@ -41,6 +41,10 @@ pub type Decision<T = Done> = Result<T, Stop>;
 pub struct ChangeSet<'a> {
     pub view: &'a dyn Reader,
     pub meta: Meta,
+    /// The format that all members can read.
+    pub format: u8,
+    /// The command copies state from cells or a snapshot, and so neither imposes nor lifts a restriction.
+    pub is_import: bool,
     counters: Counters,
     counted: Counters,
     who: Option<String>,
@@ -50,11 +54,11 @@ pub struct ChangeSet<'a> {
 
 impl<'a> ChangeSet<'a> {
     /// Starts a command. Its time is never earlier than that of a previous command.
-    pub fn new(view: &'a dyn Reader, envelope: &Envelope<impl CommandSet>) -> Result<Self, StoreError> {
+    pub fn new(view: &'a dyn Reader, format: u8, envelope: &Envelope<impl CommandSet>) -> Result<Self, StoreError> {
         let (mut meta, counters) = (read::meta(view)?, read::counters(view)?);
         meta.time = meta.time.max(envelope.time);
         let (who, what) = (envelope.who.clone(), envelope.command.name());
-        Ok(Self { view, meta, counters, counted: counters, who, what, mutations: Vec::new() })
+        Ok(Self { view, meta, format, is_import: false, counters, counted: counters, who, what, mutations: Vec::new() })
     }
 
     /// The time of the command.
@@ -89,6 +93,10 @@ impl<'a> ChangeSet<'a> {
     /// Reads a cell, or refuses the command if there is none.
     pub fn require_cell(&self, id: &CellId) -> Decision<Cell> {
         Ok(read::cell(self.view, id)?.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
+    }
+
+    pub fn mutations(&self) -> &[Mutation] {
+        &self.mutations
     }
 
     pub fn put<T: Record>(&mut self, family: Family, key: Vec<u8>, value: &T) {

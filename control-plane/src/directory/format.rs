@@ -8,7 +8,7 @@ use super::{
         backups::{BackupPlan, RestoreRecord},
         fleet::{Fleet, Hold},
         generation::Generation,
-        gone::{StoredTombstone, WrittenOff},
+        gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
@@ -45,8 +45,10 @@ pub const V10: u8 = 10;
 pub const V11: u8 = 11;
 /// Added tombstones, the routers' ACME state, and the records that protect data during failovers, restores and recoveries.
 pub const V12: u8 = 12;
+/// Added restrictions, and the bucket names that written-off accounts reserve.
+pub const V13: u8 = 13;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V12;
+pub const NEWEST: u8 = V13;
 
 records! {
     V1;
@@ -84,6 +86,9 @@ records! {
     Generation => "generation",
     Hold => "hold of a recovery",
     StoredTombstone => "tombstone";
+    V13;
+    StoredRestrictions => "restrictions",
+    ReservedName => "reserved bucket name";
 }
 
 impl Record for MoveRecord {

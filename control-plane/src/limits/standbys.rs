@@ -26,7 +26,7 @@ pub const UNSENT_PAGES_MAX: u32 = 400;
 pub const RESCUE_PAGE_TRIES: usize = 2;
 /// Pause after a pass that could not copy all unsent versions from a deposed cell.
 pub const RESCUE_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// Unsent versions that may be given up with one request.
+/// The abandoned versions that a response lists.
 pub const ABANDONED_MAX: usize = 10_000;
 /// Accounts that the command line fails over at once, and standbys whose lag one request asks for at once.
 pub const ACCOUNTS_AT_ONCE: usize = 32;

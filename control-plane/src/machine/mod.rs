@@ -13,6 +13,7 @@ use crate::{
     accounts::{
         self,
         apply::{self, deletions, limits, reservations, settings},
+        command::MergeRestrictions,
     },
     acme::{self, command::AcmeCommand},
     buckets,
@@ -66,29 +67,38 @@ impl Machine for DirectoryMachine {
     }
 
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.apply_at_version(format::NEWEST, view, command)
+    }
+
+    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
         match command::tag(command) {
-            MoveCommand::TAG => run(view, command, moves::apply::run),
-            HostCommand::TAG => run(view, command, hosts::apply::run),
-            RolloutCommand::TAG => run(view, command, rollouts::apply::run),
-            StandbyCommand::TAG => run(view, command, standbys::apply::run),
-            BackupCommand::TAG => run(view, command, backups::apply::run),
-            DisasterCommand::TAG => run(view, command, disaster),
-            AcmeCommand::TAG => run(view, command, acme::apply::run),
-            WorkerCommand::TAG => run(view, command, crate::workers::apply::run),
-            _ => run(view, command, decide),
+            MergeRestrictions::TAG => run(version, view, command, apply::restrictions::merge),
+            MoveCommand::TAG => run(version, view, command, moves::apply::run),
+            HostCommand::TAG => run(version, view, command, hosts::apply::run),
+            RolloutCommand::TAG => run(version, view, command, rollouts::apply::run),
+            StandbyCommand::TAG => run(version, view, command, standbys::apply::run),
+            BackupCommand::TAG => run(version, view, command, backups::apply::run),
+            DisasterCommand::TAG => run(version, view, command, disaster),
+            AcmeCommand::TAG => run(version, view, command, acme::apply::run),
+            WorkerCommand::TAG => run(version, view, command, crate::workers::apply::run),
+            _ => run(version, view, command, decide),
         }
     }
 }
 
 fn run<C: CommandSet>(
+    version: u8,
     view: &dyn Reader,
     command: &[u8],
     decide: fn(&mut ChangeSet<'_>, C) -> Decision,
 ) -> Result<Applied, StoreError> {
     let envelope: Envelope<C> = format::decode(command)?;
-    let mut set = ChangeSet::new(view, &envelope)?;
+    let mut set = ChangeSet::new(view, version, &envelope)?;
     let (outcome, mutations): (Outcome, _) = match decide(&mut set, envelope.command) {
-        Ok(done) => (Ok(done), set.into_mutations()),
+        Ok(done) => {
+            apply::restrictions::track(&mut set)?;
+            (Ok(done), set.into_mutations())
+        }
         Err(Stop::Refused(refusal)) => (Err(refusal), Vec::new()),
         Err(Stop::Store(error)) => return Err(error),
     };

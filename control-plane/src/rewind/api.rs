@@ -98,5 +98,8 @@ async fn confirm(
         cx.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;
     let part = wanted.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
     audit(&cx, "ConfirmLifecycleRules", format!("{part} of account {account}")).await;
+    if wanted.restore_access {
+        audit(&cx, "RestoreWithdrawnAccess", format!("{part} of account {account}")).await;
+    }
     Ok(Json(timers))
 }

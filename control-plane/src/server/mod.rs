@@ -20,7 +20,7 @@ use crate::{
     membership, monitoring, operations, placement, recovery, rewind, rollouts,
     routing::{self, publisher::Publisher},
     settings,
-    transfers::{backups, moves, standbys},
+    transfers::{backups, failovers, moves, standbys},
     workers,
 };
 use axum::{Extension, Json, Router, extract::DefaultBodyLimit, middleware};
@@ -47,6 +47,7 @@ const SUBJECTS: &[fn(Routes) -> Routes] = &[
     routing::api::routes,
     settings::api::routes,
     standbys::api::routes,
+    failovers::api::routes,
     workers::api::routes,
 ];
 

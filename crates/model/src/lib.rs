@@ -22,6 +22,7 @@ pub mod node_shards;
 pub mod probe;
 pub mod raw_space;
 pub mod refusal;
+pub mod restrictions;
 pub mod router_shards;
 pub mod routing;
 pub mod settings;

@@ -105,6 +105,8 @@ pub struct Actions {
     pub names_replication: bool,
     /// The same for the actions that came with queues and deduplication.
     pub needs_format_14: bool,
+    /// The same for `sts:RevokeSession`.
+    pub needs_format_15: bool,
 }
 
 impl Actions {
@@ -115,12 +117,15 @@ impl Actions {
     pub fn parse(names: &[String]) -> Result<Self, String> {
         let (mut set, mut names_kms, mut names_replication) = (vec![false; ACTIONS.len()], false, false);
         let mut needs_format_14 = false;
+        let mut needs_format_15 = false;
         for name in names {
             let wanted = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
             let (mut matched, mut is_of_kms, mut is_of_replication, mut is_of_format_14) = (false, true, true, true);
+            let mut is_of_format_15 = true;
             for (is_in, (action, target)) in set.iter_mut().zip(ACTIONS.iter()) {
                 if wanted.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
                     (*is_in, matched) = (true, true);
+                    is_of_format_15 &= *action == "sts:RevokeSession";
                     is_of_kms &= *target == Target::Key;
                     is_of_replication &= OF_REPLICATION.contains(action);
                     is_of_format_14 &= matches!(target, Target::Messaging(_))
@@ -134,8 +139,9 @@ impl Actions {
             names_kms |= is_of_kms;
             names_replication |= is_of_replication;
             needs_format_14 |= is_of_format_14;
+            needs_format_15 |= is_of_format_15;
         }
-        Ok(Self { set, names_kms, names_replication, needs_format_14 })
+        Ok(Self { set, names_kms, names_replication, needs_format_14, needs_format_15 })
     }
 
     /// All other actions.

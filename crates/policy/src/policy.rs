@@ -189,6 +189,11 @@ impl Policy {
         })
     }
 
+    /// Whether it names `sts:RevokeSession`, which older builds do not know.
+    pub fn needs_format_15(&self) -> bool {
+        self.statements.iter().any(|statement| statement.actions.needs_format_15)
+    }
+
     /// Whether it names an action, a resource or a condition key of KMS. A wildcard that also matches actions of other services does not count.
     pub fn names_kms(&self) -> bool {
         self.statements.iter().any(|statement| {

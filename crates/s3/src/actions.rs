@@ -19,6 +19,7 @@ macro_rules! actions {
             sts ListRolesForWebIdentity:      Caller  => federation::list_roles;
             sts GetSignInSession:             SignIn  => sessions::sign_in;
             sts GetShareCredentials:          SharedObject => sessions::share;
+            sts RevokeSession:                Session => sessions::revoke;
 
             iam GetUser:                      User    => identities::get_user;
             iam CreateUser:                   User    => identities::create(User);

@@ -119,6 +119,24 @@ def sign_in_sessions_stand_in_for_their_key(near):
     assert hours_left(share(near, expiring, DurationSeconds=WEEK)) == 24
 
 
+def single_sessions_and_links_can_be_revoked(near):
+    key = user(near, "leaver", allow(READ))
+    session, other = sign_in(near, key), sign_in(near, key)
+    link = share(near, session)
+
+    def revoke(caller, **parameters):
+        return outcome(partial(sts, near, caller, "RevokeSession", "ResponseMetadata"), **parameters)
+
+    assert revoke(other, AccessKeyId=session["AccessKeyId"]) == DENIED
+    assert revoke(keys_of(near), AccessKeyId=key["AccessKeyId"]) == revoke(key) == INVALID
+    assert revoke(session) == OK
+    wait("the end of the session", lambda: follow(near, session) == "InvalidToken")
+    assert follow(near, other) == follow(near, link) == b"new"
+
+    assert revoke(keys_of(near), AccessKeyId=link["AccessKeyId"]) == OK
+    wait("the end of the link", lambda: follow(near, link) == "InvalidToken")
+
+
 def links_read_only_their_object(near, keys, bucket, old):
     link, other = share(near, keys, Bucket=bucket), "far" if bucket == "near" else "near"
     s3, address = client(near, link), {"Bucket": bucket, "Key": KEY}
@@ -261,6 +279,7 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
     for keys in (keys_of(near), user(near, "sharer", allow()), assume(near.sts, role(near))):
         for bucket, version in old.items():
             links_read_only_their_object(near, keys, bucket, version)
+    single_sessions_and_links_can_be_revoked(near)
     sharing_needs_permission(near)
     links_follow_their_role(near)
     with issuer() as (url, sign):

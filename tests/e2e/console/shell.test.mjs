@@ -93,7 +93,9 @@ journey("tabs share a session and sign out together", async (page) => {
   const other = await page.context().newPage();
   await other.goto("/#/queues");
   await see(other, "No queues yet");
+  const revocation = other.waitForResponse((response) => /RevokeSession/.test(response.request().postData()));
   await Promise.all([page.waitForEvent("load"), other.waitForEvent("load"), press(other, "Sign out")]);
+  assert.equal((await revocation).status(), 200);
   for (const tab of [page, other]) {
     await tab.getByLabel("Access key ID").waitFor();
     assert.equal(await tab.evaluate(() => sessionStorage.length), 0);

@@ -32,7 +32,8 @@ setUp({
 
 const storedSession = (page, area) => page.evaluate((key) => JSON.parse(sessionStorage.getItem(key)), area);
 const linkTo = (sessions) => `/#/sign-in?session=${Buffer.from(JSON.stringify(sessions)).toString("base64url")}`;
-const printedLink = () => /http\S+#\/sign-in\?session=[\w-]+/.exec(fleet.greeting)[0];
+const printedLink = (output = fleet.greeting) => /http\S+#\/sign-in\?session=[\w-]+/.exec(output)[0];
+const newLink = async () => printedLink(await fleet.run("dev", "console"));
 const signOut = (page) => Promise.all([page.waitForEvent("load"), press(page, "Sign out")]);
 
 async function enter(page, fields) {
@@ -247,7 +248,7 @@ journey("the link from dev up signs in, and asks first if that could mislead", a
     assert.equal(await page.evaluate(() => sessionStorage.length), 0);
   }
 
-  await page.goto(printedLink().replace("127.0.0.1", "console.test"));
+  await page.goto((await newLink()).replace("127.0.0.1", "console.test"));
   await see(page, "Sign in with this link?");
   assert.equal(await storedSession(page, "tenant"), null);
   await press(page, "Continue");
@@ -255,6 +256,7 @@ journey("the link from dev up signs in, and asks first if that could mislead", a
 });
 
 journey("tenants sign in and work while the control plane is stopped", async (page) => {
+  const link = await newLink();
   await fleet.run("node", "stop", "control-plane-1");
   const methods = {
     key: () => enterKey(page, root),
@@ -271,7 +273,7 @@ journey("tenants sign in and work while the control plane is stopped", async (pa
     await see(page.getByRole("group", { name: "Storage" }), /\d+ B/);
     await signOut(page);
   }
-  await page.goto(printedLink());
+  await page.goto(link);
   await see(page, "the control plane is unavailable");
   await press(page, "Continue");
   await page.waitForURL("/#/buckets");

@@ -2,6 +2,7 @@
 
 import pytest
 from support.fleet import FAR, moment, read, wait
+from support.identities import with_key
 from support.processes import processes
 from support.storage import wait_for_copies
 
@@ -83,7 +84,9 @@ def test_account_whose_arrival_and_old_copy_are_lost_is_not_served_empty_and_can
 
     fleet.purge(account)
     fleet.run("backup", "restore", account.id, "--at", backed_up_at)
-    account.assert_holds("data", bodies)
+    # Accepting the empty account deleted its key, and a restore brings back no deleted key.
+    key = fleet.json("key", "create", account.id)
+    with_key(account, key["access_key_id"], key["secret_access_key"]).assert_holds("data", bodies)
 
 
 @pytest.mark.parametrize("move", [pytest.param("finished", marks=pytest.mark.release), "interrupted"])

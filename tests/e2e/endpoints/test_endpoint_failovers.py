@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 import subprocess
+from pathlib import Path
 
 from botocore.exceptions import ClientError
 from support.cell_endpoints import account_in_c1, assert_value, clients, processes
@@ -14,6 +15,10 @@ UNAVAILABLE = "ServiceUnavailable"
 
 def router(fleet, verb):
     fleet.run("node", verb, processes(fleet, "router")[0]["name"])
+
+
+def confirm_routes(fleet, cell):
+    Path(fleet.data, "cells", cell, "1", "data", "confirm-routes").touch()
 
 
 def await_value(nodes, bucket, value):
@@ -74,6 +79,8 @@ def test_an_isolated_cell_does_not_serve_an_account_that_failed_over_to_its_stan
     fleet.control_plane("kill")
     router(fleet, "kill")
     fleet.nodes("start", "c1")
+    assert_unavailable(neighbour, "neighbour")
+    confirm_routes(fleet, "c1")
     await_value(neighbour, "neighbour", b"old")
     assert_unavailable(old, "protected")
     # The old cell becomes the standby, so the new cell must relay from the start.
@@ -113,5 +120,6 @@ def test_a_paused_cell_learns_of_a_failover_to_a_kept_copy_and_remembers_it(flee
     router(fleet, "kill")
     fleet.nodes("kill", "c2")
     fleet.nodes("start", "c2")
+    confirm_routes(fleet, "c2")
     await_value(neighbour, "neighbour", b"old")
     assert_unavailable(old, "moved")

@@ -95,6 +95,8 @@ def everything():
     until("the router reaches the cell", lambda: not refusal(s3.list_buckets))
     equal(everything(plain, versioned, gone), good)
     equal([s3.get_bucket_tagging(Bucket=bucket)["TagSet"][0]["Value"] for bucket in (plain, gone)], ["a", "a"])
+    equal(iam.list_user_policies(UserName="reader")["PolicyNames"], [])
+    command("account", "timers", tenant.id, "--confirm", "--restore-access")
     equal(iam.list_user_policies(UserName="reader")["PolicyNames"], ["reads"])
 
     command(*command("account", "undo-log", tenant.id).split("bulkhead ")[-1].split())

@@ -4,10 +4,12 @@ use super::{Moves, error::MoveError, objects::Incoming, secrets::Message, source
 use bulkhead_cell_index::{
     command::{Command, Refusal},
     format::{self, Record},
+    gate::Gate,
     history::{self, Found},
     keys::{self, replication as queues, within},
     record::{BlobId, Bucket, BucketId, Layout, Object},
     replication::{self, Destination, Received, Replication, ReplicationCommand, Selected, Settlement, Status},
+    restrictions::{self, ItemKind},
     version::{VersionId, VersionName},
     view::IndexView,
 };
@@ -77,6 +79,12 @@ pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
     Ok(found)
 }
 
+fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreError> {
+    let Some(bucket) = view.bucket_state(BucketId(queue.bucket))? else { return Ok(false) };
+    let is_paused = restrictions::is_paused(view.reader(), queue.account, ItemKind::Replication, &bucket.name)?;
+    Ok(!is_paused && gate.may_act(view.reader(), queue.account)?)
+}
+
 fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
     let prefix = queues::queue(BucketId(queue.bucket), queue.has_failed);
     let (mut cursor, mut found) = (view.cursor(keys::replays::FAMILY), Vec::new());
@@ -95,8 +103,15 @@ impl Moves {
         if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
             return Ok(Vec::new());
         }
-        let list =
-            move || if account == AccountId::PROBE { all_queues(&view) } else { sources::queues_of(&view, account) };
+        let gate = self.cell.index.gate().clone();
+        let list = move || {
+            let all = if account == AccountId::PROBE { all_queues(&view) } else { sources::queues_of(&view, account) };
+            let mut open = Vec::new();
+            for queue in all? {
+                open.extend(may_send(&gate, &view, queue)?.then_some(queue));
+            }
+            Ok::<_, StoreError>(open)
+        };
         Ok(self.cell.env.tasks.blocking(list).await??)
     }
 
@@ -121,7 +136,7 @@ impl Moves {
         let state = view.bucket_state(id)?.filter(|state| state.owner == queue.account);
         let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
         let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if view.is_withheld(queue.account)? {
+        if !may_send(self.cell.index.gate(), &view, queue)? {
             return Ok(Vec::new());
         }
         let rules = keys::buckets::replication(id).get(view.reader())?;

@@ -4,6 +4,7 @@ use super::{Decision, draft::Draft, feeds, identities, moves, queues, tombstones
 use crate::{
     bookkeeping::AccountTotals,
     command::{CapacityDimension, Done, Refusal, SetAccount},
+    format::V15,
     keys::{self, within},
     record::{Account, Credential, LimitsRecord, Settings},
     undo::CellUndo,
@@ -63,10 +64,23 @@ pub(super) fn put_settings(draft: &mut Draft<'_>, account: AccountId, settings: 
     draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
     let row = keys::accounts::settings(account);
     let known = draft.get(&row)?.map_or(0, |known| known.version);
-    if settings.version > known {
-        draft.put(row, settings);
+    // A restriction that was lifted late may have opened an account that these settings had closed.
+    let closes_again = settings.version == known && settings.suspended && draft.cell_format >= V15;
+    if settings.version > known || closes_again {
+        store_settings(draft, account, settings)?;
     }
     Ok(Done::Ok)
+}
+
+pub(super) fn store_settings(draft: &mut Draft<'_>, account: AccountId, settings: &Settings) -> Decision<()> {
+    let row = keys::accounts::settings(account);
+    let is_resumed = !settings.suspended && draft.get(&row)?.is_some_and(|before| before.suspended);
+    // Nobody could receive messages during the suspension.
+    if is_resumed && draft.cell_format >= V15 {
+        queues::restart_retention(draft, account)?;
+    }
+    draft.put(row, settings);
+    Ok(())
 }
 
 /// Deletes an account that has no buckets, with its users, groups, policies, access keys, and the key that has encrypted its objects. A locked

@@ -3,14 +3,15 @@
 //! The proposer decides what changes, from a view of the account's identities. The changes are made together, and only if no other change came
 //! between: so no user is left in a group that is gone.
 
-use super::{Decision, draft::Draft, moves, queues};
+use super::{Decision, draft::Draft, moves, queues, restrictions};
 use crate::{
     command::{Done, Refusal},
     format::Record,
     identity::{IdentityChange, IdentityKind, KeyUse, Revision},
     keys::{self, Row, within},
 };
-use bulkhead_model::{AccessKeyId, AccountId};
+use bulkhead_model::{AccessKeyId, AccountId, restrictions::Subject};
+use bulkhead_replica::StoreError;
 
 /// Makes changes that were decided for this revision.
 pub(super) fn change(
@@ -38,6 +39,10 @@ pub(super) fn change(
             IdentityChange::Alias { name, alias } => set(draft, keys::named_keys::alias(account, &name), alias),
             IdentityChange::Queue { name, queue } => queues::set(draft, account, &name, queue),
             IdentityChange::Topic { name, topic } => set(draft, keys::queues::topic(account, &name), topic),
+            IdentityChange::RevokeSession(key) => {
+                let now = draft.time();
+                restrictions::update(draft, account, |record| record.impose(Subject::Session(key), now))?;
+            }
             IdentityChange::Key { key, value } => {
                 let by_key = keys::credentials::by_key(&key);
                 if draft.get(&by_key)?.is_some_and(|other| other.account != account) {
@@ -55,6 +60,14 @@ pub(super) fn change(
         }
     }
     Ok(Done::Ok)
+}
+
+/// Makes the index refuse changes that were decided before this command.
+pub(super) fn next_revision(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
+    let row = keys::identities::revision(account);
+    let Revision(revision) = draft.get(&row)?.unwrap_or_default();
+    draft.put(row, &Revision(revision + 1));
+    Ok(())
 }
 
 /// Deletes all rows of an access key.
@@ -88,13 +101,14 @@ pub(super) fn note_uses(draft: &mut Draft<'_>, uses: Vec<(AccessKeyId, KeyUse)>)
     Ok(Done::Ok)
 }
 
-/// Deletes all identities and named keys of an account. Their access keys are deleted with the account's.
+/// Deletes all identities, restrictions and named keys of an account. Their access keys are deleted with the account's.
 pub(super) fn delete_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
     let kinds = [IdentityKind::User, IdentityKind::Group, IdentityKind::Role]
         .map(|kind| keys::identities::of_kind(account, kind));
     let others =
         [keys::identities::policies, keys::identities::providers, keys::named_keys::keys, keys::named_keys::aliases];
-    for prefix in kinds.into_iter().chain(others.map(|prefix| prefix(account))) {
+    let restrictions = keys::restrictions::TAGS.map(|tag| keys::accounts::of_kind(tag, account));
+    for prefix in kinds.into_iter().chain(others.map(|prefix| prefix(account))).chain(restrictions) {
         let mut cursor = draft.cursor(keys::accounts::FAMILY);
         cursor.seek(&prefix)?;
         while let Some((rest, _)) = within(&*cursor, &prefix) {

@@ -35,6 +35,7 @@ mod queues;
 mod relocation;
 mod replays;
 mod replicas;
+mod restrictions;
 mod rewind;
 mod savings;
 pub mod shares;
@@ -62,6 +63,7 @@ use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::Erasure};
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use draft::Draft;
+use restrictions::track::Source;
 
 /// The index of a cell as a state machine.
 #[derive(Debug, Clone)]
@@ -202,11 +204,13 @@ fn decide(
             | Command::Replica(ReplicationCommand::Settle { .. })
     );
     let is_lifecycle = matches!(command, Command::Expire { .. });
+    let source = Source::of(&command);
     let done = execute(draft, command)?;
-    if !may_change_copies {
+    restrictions::track::run(draft, source)?;
+    if !may_change_copies && source != Source::Directory {
         moves::check_writes(draft)?;
     }
-    if !has_no_undo {
+    if !has_no_undo && source != Source::Directory {
         undo::record(draft)?;
     }
     events::publish(draft, is_lifecycle)?;
@@ -270,6 +274,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::Feed(command) => feeds::run(draft, command),
         Command::Move(command) => moves::run(draft, command),
         Command::Recovery(command) => cell_recovery::run(draft, command),
+        Command::Restrict(account, command) => restrictions::run(draft, account, command),
         Command::Undo(command) => undo::run(draft, command),
         Command::Replica(command) => replicas::run(draft, command),
         Command::Rewind(command) => rewind::run(draft, command),

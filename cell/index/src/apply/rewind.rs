@@ -11,7 +11,7 @@ use crate::{
     copy,
     encryption::{KeyKind, NamedKeyId},
     format,
-    identity::{Identity, Revision},
+    identity::Identity,
     keys::{
         self, accounts, buckets, objects,
         tags::{AccountTag, BucketTag},
@@ -183,9 +183,7 @@ impl Rewinder<'_, '_> {
             }
         }
         self.draft.put_or_delete(accounts::FAMILY, &accounts::named(kind, account, name), then);
-        let row = keys::identities::revision(account);
-        let Revision(revision) = self.draft.get(&row)?.unwrap_or_default();
-        self.draft.put(row, &Revision(revision + 1));
+        super::identities::next_revision(self.draft, account)?;
         self.rewind.counts.identities += 1;
         Ok(())
     }

@@ -2,12 +2,10 @@
 //!
 //! That state may have a lifecycle rule which its tenant has since removed, or a key deletion which the tenant has since cancelled.
 
-use super::{Decision, buckets, draft::Draft, queues};
+use super::{Decision, buckets, draft::Draft, identities, queues};
 use crate::{
     command::{BucketChange, Refusal},
-    copy,
-    identity::Revision,
-    keys,
+    copy, keys,
     lifecycle::Lifecycle,
     named_key::KeyState,
     record::BucketId,
@@ -35,10 +33,7 @@ pub(super) fn restart_key_deletions(draft: &mut Draft<'_>, account: AccountId, d
         has_changed = true;
     }
     if has_changed {
-        // A destruction that was decided before this command is refused.
-        let row = keys::identities::revision(account);
-        let Revision(revision) = draft.get(&row)?.unwrap_or_default();
-        draft.put(row, &Revision(revision + 1));
+        identities::next_revision(draft, account)?;
     }
     Ok(())
 }

@@ -240,6 +240,7 @@ pub enum Command {
     },
     // From here on: format 15.
     Recovery(RecoveryCommand),
+    Restrict(AccountId, crate::restrictions::RestrictCommand),
 }
 
 impl Command {

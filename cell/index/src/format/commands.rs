@@ -70,6 +70,7 @@ fn of_identity_change(change: &IdentityChange) -> u8 {
         IdentityChange::Provider { .. } => V8,
         IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
         IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
+        IdentityChange::RevokeSession(_) => V15,
     }
 }
 
@@ -107,7 +108,7 @@ impl Record for Envelope {
 
     fn version(&self) -> u8 {
         match &self.command {
-            Command::Recovery(_) => V15,
+            Command::Recovery(_) | Command::Restrict(..) => V15,
             command if self.cause.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,

@@ -30,6 +30,7 @@ use super::{
     relocation::Ancestry,
     replication::{LatestJob, Replication, Status},
     residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
+    restrictions::{Paused, StoredRestriction, Withdrawn},
     sharing::{Deduplication, Savings, SharedBlob},
     storage_class::StorageClass,
     undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
@@ -69,7 +70,7 @@ const V12: u8 = 12;
 const V13: u8 = 13;
 /// Adds tombstones, storage classes, queues, notifications, deduplication, and the records that protect data during failovers and restores.
 pub const V14: u8 = 14;
-/// Adds the recovery of cells and the ancestry of rewritten packs. Quotas and capacity count stored bytes.
+/// Adds restrictions, the recovery of cells and the ancestry of rewritten packs. Quotas and capacity count stored bytes.
 pub const V15: u8 = 15;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V15;
@@ -166,7 +167,10 @@ records! {
     RecoveryRecord => "the cell's recovery",
     UncheckedRecord => "an unchecked account",
     KeptEpochs => "the epochs that a recovery keeps",
-    Ancestry => "the ancestry of a blob";
+    Ancestry => "the ancestry of a blob",
+    StoredRestriction => "a restriction",
+    Paused => "a paused rule",
+    Withdrawn => "withdrawn access";
 }
 
 impl Record for Place {

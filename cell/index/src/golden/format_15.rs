@@ -8,10 +8,12 @@ use crate::{
     manifest::Source,
     record::Segment,
     relocation::{Ancestry, Ranges},
+    restrictions::{Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn},
 };
 use bulkhead_model::{
-    AccountId, NodeId, Timestamp,
-    api::cell::{IndexRecovery, UncheckedAccount},
+    AccountId, ClaimId, Epoch, NodeId, Timestamp,
+    api::cell::{Activation, IndexRecovery, UncheckedAccount},
+    restrictions::{Entry, Restrictions, Subject},
 };
 
 #[test]
@@ -39,12 +41,36 @@ fn format_15_has_the_bytes_it_was_released_with() {
         lines
             .add(&format!("Command.{name}"), &Envelope { time: at, request: None, routed: None, cause: None, command });
     }
+    add_restrictions(&mut lines, account);
     let keys = [
         keys::meta::recovery().key,
         keys::meta::kept_epochs().key,
         keys::meta::unchecked(account).key,
         keys::sharing::ancestry(blob()).key,
+        keys::restrictions::entry(account, &Subject::Suspension).key,
+        keys::restrictions::unreported(account).key,
     ];
     lines.0.extend(keys.map(|key| format!("Key {}", hex::encode(key))));
     assert_eq!(lines.0, include_str!("v15.txt").lines().collect::<Vec<_>>());
+}
+
+fn add_restrictions(lines: &mut Lines, account: AccountId) {
+    let entry = Entry { imposed: Timestamp(3), is_lifted: true };
+    let item = Item::new(ItemKind::Lifecycle, "a");
+    lines.add("Restriction", &StoredRestriction(Subject::Grant { scope: "a".into(), what: "b".into() }, entry));
+    lines.add("Paused", &Paused(item.clone()));
+    lines.add("Withdrawn", &Withdrawn { item, original: Some("b".into()) });
+
+    let restrictions = Restrictions::from(vec![(Subject::Forgotten, entry)]);
+    let merge = RestrictCommand::Merge(restrictions.clone());
+    let activation =
+        Activation { began: Epoch(4), epoch: Epoch(5), claims: ClaimId(6), restrictions, pauses_deliveries: true };
+    for (name, command) in [
+        ("Command.Merge", merge),
+        ("Command.Activate", RestrictCommand::Activate { activation, day_ms: 7 }),
+        ("Command.Confirm", RestrictCommand::Confirm { bucket: None, restores_access: true }),
+    ] {
+        let command = Command::Restrict(account, command);
+        lines.add(name, &Envelope { time: Timestamp(3), request: None, routed: None, cause: None, command });
+    }
 }

@@ -118,7 +118,7 @@ pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, Settings)>,
     Ok(Some((account("an account's settings", id)?, format::decode(value)?)))
 }
 
-pub(super) fn account(what: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
+pub(crate) fn account(what: &'static str, id: &[u8]) -> Result<AccountId, StoreError> {
     let id = <[u8; 8]>::try_from(id).ok().and_then(|id| AccountId::new(u64::from_be_bytes(id)).ok());
     id.ok_or_else(|| StoreError::Corrupt { what, why: "its key is no id".into() })
 }

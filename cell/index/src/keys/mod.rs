@@ -21,6 +21,7 @@ pub mod parts;
 pub mod queues;
 pub mod replays;
 pub mod replication;
+pub mod restrictions;
 pub mod sharing;
 pub mod subject;
 pub mod tags;

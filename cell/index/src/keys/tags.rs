@@ -68,6 +68,9 @@ tags! {
         MessageTotals = 25: ToCell,
         Message = 26: ToMessages,
         Schedule = 27: ToCell,
+        Restriction = 28: ToTenant,
+        Paused = 29: ToTenant,
+        Withdrawn = 30: ToTenant,
     }
 }
 

@@ -42,6 +42,8 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// Starts the name of a webhook's hidden queue.
+    pub const WEBHOOK_PREFIX: &str = "webhook/";
     /// The value of `restored` after a message has entered with a stale time. Nothing expires until a sweep sets the real time.
     pub const RETENTION_HELD: Timestamp = Timestamp(u64::MAX);
 

@@ -98,6 +98,7 @@ impl Passes {
         let (last, status) = (view.lifecycle_pass()?, self.cx.index.replica().status());
         let waits = self.cx.index.replica().is_leader() && status.members.len() > 1;
         if !status.ready
+            || !self.cx.index.gate().is_confirmed()
             || !is_due(&last, self.node, now, day, waits)
             || view.buckets_with_lifecycle(BucketId(0))?.is_empty()
         {
@@ -127,12 +128,17 @@ impl Passes {
     /// Applies the rules to one more page of a bucket. Returns the report of the bucket if that was the last one.
     async fn page(&self, pass: &mut Pass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
         let view = self.cx.index.local();
+        let may_act = view.bucket_state(id)?.map(|state| self.cx.index.gate().may_act(view.reader(), state.owner));
+        if may_act.transpose()? == Some(false) {
+            pass.bucket = None;
+            return Ok(Some(LifecycleReport::default()));
+        }
+
         let mut bucket = match pass.bucket.take() {
             Some(bucket) => bucket,
-            None => match view.lifecycle(id)?.zip(view.bucket_state(id)?) {
-                // The cell that serves the account applies its rules.
-                Some((lifecycle, state)) if !view.is_withheld(state.owner)? => Bucket::new(id, lifecycle, view.time()?),
-                Some(_) | None => return Ok(Some(LifecycleReport::default())),
+            None => match view.lifecycle(id)? {
+                Some(lifecycle) => Bucket::new(id, lifecycle, view.time()?),
+                None => return Ok(Some(LifecycleReport::default())),
             },
         };
         let next = match bucket.next.clone() {

@@ -80,8 +80,7 @@ impl KeepNamedKeys {
     /// Does what is due for some keys of one account.
     async fn look_after(&mut self, keys: &[(AccountId, NamedKey)], now: Timestamp) -> Result<(), Error> {
         let Some(&(account, _)) = keys.first() else { return Ok(()) };
-        // The cell that serves the account does this, and a copy gets the result.
-        if self.index.local().is_withheld(account)? {
+        if !self.index.gate().may_act(self.index.local().reader(), account)? {
             return Ok(());
         }
         let (mut to_rotate, mut to_destroy) = (Vec::new(), Vec::new());

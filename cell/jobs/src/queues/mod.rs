@@ -74,6 +74,9 @@ impl Job for KeepQueues {
             self.turns = Turns::default();
         }
         let Some(queue) = self.turns.pop() else { return Ok(self.next_page.saturating_duration_since(clock.now())) };
+        if !index.gate().may_act(index.local().reader(), queue.0)? {
+            return Ok(Duration::ZERO);
+        }
         let Some(command) = plan::command(index.local().reader(), queue, now)? else { return Ok(Duration::ZERO) };
         match execute(&index, Command::Queue(queue.0, command), clock.now() + COMMIT_TIMEOUT).await {
             Ok(_) => self.turns.push(queue),

@@ -4,12 +4,18 @@
 use super::{Edit, IdentityError, attributes::SessionTags, policies::check_document, purpose::Purpose};
 use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_cell_index::{format::V14, identity::IdentityKind, seal::CellKey};
-use bulkhead_cell_limits::{
-    SESSION_POLICY_BYTES_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SESSION_TOKEN_CHARACTERS_MAX,
-    USER_SESSION_SECONDS_MAX,
+use bulkhead_cell_index::{
+    format::{V14, V15},
+    identity::{IdentityChange, IdentityKind},
+    restrictions,
+    seal::CellKey,
+    view::IndexView,
 };
-use bulkhead_model::{AccessKeyId, AccountId, Timestamp};
+use bulkhead_cell_limits::{
+    REVOKED_SESSIONS_MAX, SESSION_POLICY_BYTES_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
+    SESSION_TOKEN_CHARACTERS_MAX, USER_SESSION_SECONDS_MAX,
+};
+use bulkhead_model::{AccessKeyId, AccountId, Timestamp, restrictions::Subject};
 use bulkhead_policy::WebIdentity;
 use bulkhead_service::env::Rng;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -123,6 +129,17 @@ impl Session {
         self.issued.unwrap_or(Timestamp(self.expires.0.saturating_sub(u64::from(longest) * 1_000)))
     }
 
+    /// Whether the session was revoked, or its role was deleted since, even if the role has been brought back.
+    pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
+        let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
+        if let Holder::Role { id, .. } = &self.holder
+            && entry(Subject::RoleSessions(id.clone()))?.is_some_and(|entry| self.issued() <= entry.imposed)
+        {
+            return Ok(true);
+        }
+        Ok(entry(Subject::Session(self.key.clone()))?.is_some())
+    }
+
     fn seal(&self, cell_key: &CellKey, rng: &Rng) -> String {
         let known = "plain data, and a vector takes all of it";
         let begun = |format| postcard::to_extend(self, vec![format]).expect(known);
@@ -159,6 +176,29 @@ pub fn fuzz(input: &[u8]) {
 }
 
 impl Edit<'_> {
+    /// Revokes a session or share link. Signing out needs no permission, so it leaves room for other revocations.
+    ///
+    /// # Errors
+    /// `Invalid` unless `key` could belong to temporary credentials of the account.
+    pub fn revoke_session(&mut self, key: &str, is_sign_out: bool) -> Result<(), OpError> {
+        if self.format < V15 {
+            return Err(OpError::NotUpgraded("Revoking a session"));
+        }
+        let invalid = || IdentityError::Invalid("AccessKeyId does not belong to a session of this account.".into());
+        let key =
+            key.parse::<AccessKeyId>().ok().filter(|key| key.account() == Some(self.account)).ok_or_else(invalid)?;
+        if self.view.credential(&key)?.is_some() {
+            return Err(invalid().into());
+        }
+
+        let max = if is_sign_out { REVOKED_SESSIONS_MAX / 2 } else { REVOKED_SESSIONS_MAX };
+        if restrictions::of(self.view.reader(), self.account)?.revoked_sessions(self.time) >= max {
+            return Err(IdentityError::LimitExceeded { what: "RevokedSessions", max }.into());
+        }
+        self.changes.push(IdentityChange::RevokeSession(key));
+        Ok(())
+    }
+
     /// A session that begins now. Pass it to [`Self::issue`] to obtain its credentials.
     ///
     /// # Errors

@@ -23,11 +23,16 @@ use bulkhead_cell_index::{
     queue::{
         DeadLetters, Queue, QueueId,
         command::QueueRefusal,
+        read::scheduled,
         topic::{Subscription, Topic},
     },
     view::IndexView,
 };
-use bulkhead_cell_limits::sns::{WEBHOOK_RETENTION_SECONDS, WEBHOOK_VISIBILITY_SECONDS};
+use bulkhead_cell_limits::{
+    queues::EXAMINED_MAX,
+    sns::{WEBHOOK_RETENTION_SECONDS, WEBHOOK_VISIBILITY_SECONDS},
+};
+use bulkhead_model::Timestamp;
 use delivery_policy::DeliveryPolicy;
 
 /// The topics of a caller's account. Every method authorises the caller, and reports invalid input as [`OpError::Messaging`].
@@ -92,9 +97,10 @@ fn store(edit: &mut Edit<'_>, topic: Topic) -> Result<(), OpError> {
     for subscription in topic.subscriptions.iter().filter(|subscription| webhook::is_queue(&subscription.queue)) {
         let name = subscription.queue.clone();
         let stored = queues::queue(edit.account, &name).get(edit.view.reader())?;
-        // Confirmation replaces the queue, and so discards the remaining confirmation requests.
-        let is_replaced =
-            subscription.is_confirmed && before.iter().any(|old| old.id == subscription.id && !old.is_confirmed);
+        // Confirmation discards the remaining confirmation requests, but not messages that a failover had left behind.
+        let is_replaced = subscription.is_confirmed
+            && before.iter().any(|old| old.id == subscription.id && !old.is_confirmed)
+            && !stored.as_ref().map_or(Ok(false), |queue| has_notifications(edit, queue))?;
         let kept = stored.clone().filter(|_| !is_replaced);
         let receives_max = DeliveryPolicy::effective(&topic, subscription)?.retries().num_retries + 1;
         let dead_letter_queue = subscription.dead_letter_queue.clone().filter(|_| subscription.is_confirmed);
@@ -111,6 +117,20 @@ fn store(edit: &mut Edit<'_>, topic: Topic) -> Result<(), OpError> {
     }
     edit.changes.push(IdentityChange::Topic { name: topic.name.clone(), topic: Some(topic) });
     Ok(())
+}
+
+/// A long queue is assumed to have some.
+fn has_notifications(edit: &Edit<'_>, queue: &Queue) -> Result<bool, OpError> {
+    let view = edit.view.reader();
+    let mut examined = 0;
+    let mut is_found = false;
+    scheduled(view, (edit.account, queue.id), (Timestamp(0), 0), Timestamp(u64::MAX), |_, number| {
+        let message = queues::message(edit.account, number).get(view)?;
+        examined += 1;
+        is_found = examined > EXAMINED_MAX || message.is_some_and(|message| message.published.is_some());
+        Ok(!is_found)
+    })?;
+    Ok(is_found)
 }
 
 fn delete_hidden_queue(edit: &mut Edit<'_>, subscription: Subscription) {

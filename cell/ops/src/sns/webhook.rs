@@ -47,7 +47,7 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-pub(super) const QUEUE_PREFIX: &str = "webhook/";
+pub(super) const QUEUE_PREFIX: &str = Queue::WEBHOOK_PREFIX;
 /// The attribute of the hidden queue that has the topic's name.
 pub(super) const TOPIC: &str = "Topic";
 
@@ -208,6 +208,9 @@ impl<'c> Webhook<'c> {
 
     /// The body of the response is not read, and a redirect is a failure.
     async fn post(&self, pool: &Pool<client::Body>, message: &Message) -> Result<(), String> {
+        if self.subscription.is_confirmed && message.published.is_none() {
+            return Ok(());
+        }
         let request = self.request(message).map_err(|error| error.to_string())?;
         match timeout(WEBHOOK_TIMEOUT, pool.request(request)).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(()),

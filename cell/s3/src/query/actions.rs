@@ -44,6 +44,8 @@ pub enum On {
     SignIn,
     /// An object that the caller wants to share.
     SharedObject,
+    /// The session in `AccessKeyId`, or else the caller's own.
+    Session,
 }
 
 pub struct Action {
@@ -116,7 +118,8 @@ impl Action {
             On::SharedObject => {
                 return sessions::authorise(caller, form, self.permission, &form.shared_object()?.arn());
             }
-            On::Account => vec!["*".to_owned()],
+            On::Session if form.given("AccessKeyId").is_none() => return Ok(()),
+            On::Account | On::Session => vec!["*".to_owned()],
             On::User => arns_of(form, edit, User)?,
             On::Group => arns_of(form, edit, Group)?,
             On::Role => arns_of(form, edit, Role)?,

@@ -30,6 +30,7 @@ pub fn values(on: On, form: &Form, edit: &Edit<'_>) -> Result<ValueList, OpError
         }
         On::Caller
         | On::Account
+        | On::Session
         | On::Group
         | On::Users
         | On::Groups

@@ -1,7 +1,7 @@
-//! GetSignInSession and GetShareCredentials, which let a browser work without a permanent access key.
+//! GetSignInSession, GetShareCredentials and RevokeSession, which let a browser work without a permanent access key.
 
 use super::{
-    actions::{Outcome, document},
+    actions::{Outcome, document, nothing},
     form::Form,
     roles::credentials,
 };
@@ -43,4 +43,12 @@ pub fn share(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let seconds = form.seconds("DurationSeconds", SHARE_SECONDS_DEFAULT)?;
     let made = edit.issue(edit.share_session(sharer, form.shared_object()?, seconds)?, cell_key)?;
     document(|xml| credentials(xml, &made))
+}
+
+pub fn revoke(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
+    match (form.given("AccessKeyId"), &form.signing_session) {
+        (None, Some(own)) => edit.revoke_session(own.key.as_str(), true)?,
+        _ => edit.revoke_session(form.need("AccessKeyId")?, false)?,
+    }
+    nothing()
 }

@@ -216,6 +216,9 @@ impl Keys {
                 found
             }
         };
+        if session.is_revoked(&self.index.local())? {
+            return Err(Code::InvalidToken.into());
+        }
         let issued = Some(session.issued());
         // Its user or role was deleted.
         let mut found = found.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;

@@ -18,6 +18,7 @@ mod queues;
 mod replays;
 mod replica_locks;
 mod replicas;
+mod restrictions;
 mod rewinds;
 mod sharing;
 mod standbys;

@@ -6,6 +6,7 @@ mod deletions_tests;
 pub mod keys;
 pub mod limits;
 pub mod reservations;
+pub mod restrictions;
 pub mod settings;
 
 use crate::{

@@ -3,6 +3,7 @@
 //! An interrupted creation is rolled back, because its secret was lost before the caller received it.
 
 pub mod purge;
+pub mod restrictions;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,6 @@
 //! Sends the directory's state of an account to its cell.
 
+use super::restrictions;
 use crate::{
     cell_client::{CellError, Cells},
     directory::{
@@ -20,6 +21,7 @@ use bulkhead_model::{
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError};
+use futures::FutureExt as _;
 
 /// Brings an account to its cell as the directory has it now, or deletes it there, and records what the cell has confirmed.
 ///
@@ -31,6 +33,12 @@ pub async fn deliver(
     account: AccountId,
     new_key: Option<NewKey>,
 ) -> Result<(), CellError> {
+    // A recovered directory must not lift what only the cell remembers.
+    let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
+    if let Some(record) = record.filter(|record| record.state != AccountState::Creating) {
+        restrictions::synchronize(directory, cells, account, &record.cell).boxed().await?;
+    }
+
     let view = directory.view().await?;
     let record = read::account(&view, account).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };

@@ -3,6 +3,7 @@
 pub mod deliver;
 pub mod locks;
 pub mod queues;
+pub mod restrictions;
 pub mod unsent;
 pub mod urls;
 

@@ -2,14 +2,22 @@
 
 use crate::{
     context::Context,
-    directory::{command::Refusal, read},
+    directory::{command::Refusal, read, record::moves::Phase},
     http::error::Failure,
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion};
 use bulkhead_moves::{Link, call, rescue};
 
-/// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
+/// Refuses to delete an account that has no buckets, but may have unsent writes. Its cell would refuse only after the directory has begun.
 pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Failure> {
+    let copies = read::moves::copies(&cx.directory.view().await?, account)?;
+    if let Some((cell, _)) = copies.iter().find(|(_, copy)| copy.phase() == Some(Phase::Deposed)) {
+        return Err(Failure::conflict(format!(
+            "cell {cell} may have unsent writes of account {account}; start that cell, or add --purge to delete them \
+             with the account"
+        )));
+    }
+
     let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();
     // If the cell does not answer now, its own refusal protects the versions.
     if has_failed_over && page(cx, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {

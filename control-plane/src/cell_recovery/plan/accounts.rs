@@ -1,7 +1,7 @@
 //! Checks the accounts of a recovered cell against the directory and their copies, and returns them to service.
 
 use crate::{
-    accounts::plan::deliver,
+    accounts::plan::{deliver, restrictions},
     cell_client::CellError,
     context::Context,
     directory::{
@@ -255,6 +255,7 @@ pub async fn serve(
     epoch: Epoch,
     recovered_at: Timestamp,
 ) -> Result<(), CheckError> {
+    restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?;
     let link = link(cx, cell, account).await?;
     let held_keys = match link.status().await?.presence {
         Presence::Absent { .. } => Vec::new(),

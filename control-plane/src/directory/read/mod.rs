@@ -13,13 +13,13 @@ use super::{
         Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
         Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
-        gone::WrittenOff,
+        gone::{StoredRestrictions, WrittenOff},
         lost_node::LostNode,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId, restrictions::Restrictions};
 use bulkhead_replica::{Family, Reader, StoreError};
 
 pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -264,4 +264,10 @@ pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, 
 /// Whether the configuration's admin token with this digest is revoked.
 pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
     Ok(view.get(keys::META, &keys::revoked(digest))?.is_some())
+}
+
+/// The restrictions of an account, or with `None` those of the fleet.
+pub fn restrictions(view: &dyn Reader, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
+    let stored = get(view, keys::META, &keys::restrictions(account))?;
+    Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
 }

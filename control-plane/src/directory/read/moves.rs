@@ -53,3 +53,8 @@ pub fn drains(view: &dyn Reader) -> Result<Vec<(CellId, Drain)>, StoreError> {
 pub fn newest_copy_epoch(view: &dyn Reader, account: AccountId) -> Result<Epoch, StoreError> {
     Ok(copies(view, account)?.iter().fold(Epoch(0), |newest, (_, copy)| newest.max(copy.began)))
 }
+
+/// The standbys that were written off with their cells, and that no operator has replaced or removed.
+pub fn lost_standbys(view: &dyn Reader) -> Result<Vec<CopyId>, StoreError> {
+    Ok(within(view, keys::LOST_STANDBYS, copy_id)?.into_iter().map(|(id, ())| id).collect())
+}

@@ -1,6 +1,6 @@
 //! Accounts that were deleted and can be undeleted, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
-use bulkhead_model::{CellId, Timestamp, tombstone::Tombstone};
+use bulkhead_model::{AccountId, CellId, Timestamp, restrictions::Restrictions, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
 
 /// An account whose cell was written off.
@@ -19,3 +19,11 @@ pub struct StoredTombstone {
     /// When the directory recorded it.
     pub at: Timestamp,
 }
+
+/// Outlives its account, which may be restored from a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRestrictions(pub Restrictions);
+
+/// The account that had a bucket name when its cell was written off.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReservedName(pub AccountId);

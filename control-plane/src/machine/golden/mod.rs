@@ -226,6 +226,7 @@ mod v10;
 mod v11;
 mod v12_backups;
 mod v12_copies;
+mod v13;
 mod v2;
 mod v3;
 mod v4;

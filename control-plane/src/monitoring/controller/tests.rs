@@ -51,6 +51,7 @@ fn summary(node: u64) -> NodeSummary {
         index_damage: None,
         recovery: None,
         requests: Vec::new(),
+        pending: Default::default(),
     }
 }
 

@@ -7,7 +7,7 @@ use super::rules::{self, Found};
 use crate::{
     context::Context,
     directory::{DirectoryError, read, record::Cell},
-    limits::{OPERATIONS_CHECKED, PROBLEMS_MAX, RECHECK_TIMEOUT, UNOBSERVED_CELLS_ASKED},
+    limits::{OPERATIONS_CHECKED, PROBLEMS_MAX, RECHECK_TIMEOUT, RETURNED_CELL_REPORTED, UNOBSERVED_CELLS_ASKED},
     placement::plan::headroom,
     recovery,
     transfers::moves,
@@ -67,6 +67,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     let moves = moves::read::all_running(&view)?;
     found.extend(moves.iter().filter_map(|(account, record)| rules::of_move(*account, record, now)));
     found.extend(protection::of_copies(&mut indexes, &cx.directory, now)?);
+    found.extend(of_write_offs(cx, &view)?);
     let (unprotected, coverage) = protection::of_backups(&mut indexes, &cx.directory, now)?;
     found.extend(unprotected);
     let (_, headroom) = headroom::headroom(cx, &view, &all)?;
@@ -96,6 +97,20 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now), backups: coverage.summary() };
     *latest = Some(health.clone());
     Ok(health)
+}
+
+fn of_write_offs(cx: &Context, view: &dyn Reader) -> Result<Vec<Found>, StoreError> {
+    let mut found = Vec::new();
+    for (account, cell) in read::moves::lost_standbys(view)? {
+        if found.len() < PROBLEMS_MAX && read::account(view, account)?.is_some() {
+            found.push(rules::decisions::of_lost_standby(account, &cell));
+        }
+    }
+
+    let mut returned = cx.health.returned_cells.lock();
+    returned.retain(|_, heard| cx.env.clock.now() < *heard + RETURNED_CELL_REPORTED);
+    found.extend(returned.keys().map(rules::decisions::of_returned_cell));
+    Ok(found)
 }
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.

@@ -5,6 +5,7 @@
 mod cell_endpoints;
 mod cells;
 mod damage;
+pub mod decisions;
 pub mod disks;
 mod failover;
 mod nodes;

@@ -19,6 +19,7 @@ use crate::{
             Done, RecoveryStep, Refusal,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
         },
+        format::V13,
         keys::{self, Unsettled},
         read,
         record::{
@@ -39,6 +40,7 @@ use bulkhead_replica::StoreError;
 use std::collections::BTreeMap;
 
 pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
+    set.is_import = true;
     match step {
         RecoveryStep::Found { fleet } => found(set, fleet),
         RecoveryStep::Begin { fleet, copy } => begin(set, fleet, copy),
@@ -270,6 +272,12 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
         (known.limits_version, known.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
     }
     if adopted.settings_version > known.settings_version {
+        // Keys that were disabled before format 13 have no restriction.
+        for key in &adopted.disabled_keys {
+            if let Some(record) = read::key(set.view, key)?.filter(|record| set.format >= V13 && record.account == id) {
+                set.put_key(key, &Key { disabled: true, ..record })?;
+            }
+        }
         (known.quota, known.reserved) = (adopted.quota, adopted.reserved);
         (known.settings_version, known.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
         let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
@@ -287,6 +295,10 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
     }
     if known != before {
         set.put_account(id, &known)?;
+        // The delivery imposes the restrictions that the cell has missed.
+        if !read::restrictions(set.view, Some(id))?.is_empty() {
+            set.unsettled(&Unsettled::Settings(id));
+        }
     }
     Ok(known.reserved)
 }

@@ -10,8 +10,13 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::Done,
+        format::V13,
         keys, read,
-        record::{Cell, gone::WrittenOff},
+        record::{
+            Cell,
+            gone::{ReservedName, WrittenOff},
+            moves::Phase,
+        },
         rules::{account, cell as rules},
     },
 };
@@ -33,6 +38,15 @@ pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
     set.note_operation(record.operation, None, OperationState::Failed { why })?;
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
     (record.operation, record.replacement) = (Some(operation), None);
+    if set.format >= V13 {
+        for ((account, _), copy) in read::moves::all_copies(set.view)?.into_iter().filter(|((_, cell), _)| *cell == id)
+        {
+            // `health` has already asked for a new standby in place of a deposed one.
+            if copy.phase().is_some_and(|phase| phase != Phase::Deposed) {
+                set.put(keys::META, keys::lost_standby(account, &id), &());
+            }
+        }
+    }
     life::enter(set, &id, record, CellState::Lost)?;
     Ok(Done::Operation { operation })
 }
@@ -80,6 +94,9 @@ pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -
         let Some(bucket) = read::bucket(set.view, &name)? else { continue };
         if read::written_off(set.view, bucket.account)?.is_some_and(|record| record.cell == id) {
             set.put_written_off_bucket(bucket.account, &name);
+            if set.format >= V13 {
+                set.put(keys::META, keys::reserved_name(&name), &ReservedName(bucket.account));
+            }
             free(set, name.clone());
             last = Some(name);
         }

@@ -2,6 +2,7 @@
 
 use super::RecoveryError;
 use crate::{
+    accounts::plan::restrictions::import,
     cell_client::CellError,
     directory::{command::RecoveryStep, format, read, record::Cell, rules::cell},
     limits::{
@@ -23,7 +24,7 @@ use bulkhead_model::{
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError, View};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use http::StatusCode;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -218,7 +219,7 @@ impl Keeper {
         Ok(true)
     }
 
-    /// Takes over the tombstones of the cells that answered, once per cell and recovery. The directory must agree with those cells already.
+    /// Takes over the tombstones and restrictions of the cells that answered, once per cell and recovery. The directory must agree with those cells already.
     pub(super) async fn take_tombstones(&self, census: &mut Census) -> Result<(), RecoveryError> {
         let cells: Vec<_> = census.reports.keys().filter(|cell| !self.trust.has_tombstones_of(cell)).cloned().collect();
         for group in cells.chunks(CELLS_LISTED_AT_ONCE) {
@@ -229,10 +230,22 @@ impl Keeper {
                     self.directory.add_tombstones(some.to_vec()).await?;
                     census.has_changed = true;
                 }
+                census.has_changed |= self.take_restrictions(cell).await?;
                 self.trust.note_tombstones_of(cell);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the cell has any.
+    async fn take_restrictions(&self, cell: &CellId) -> Result<bool, RecoveryError> {
+        let all = self.cells.held_restrictions(cell).await?;
+        for group in all.chunks(ADOPTED_ACCOUNTS) {
+            let imports =
+                group.iter().map(|held| import(&self.directory, held.account, Some(cell), &held.restrictions));
+            try_join_all(Vec::from_iter(imports)).await?;
+        }
+        Ok(!all.is_empty())
     }
 }
 

@@ -137,6 +137,9 @@ impl Keeper {
         let before = Arc::new(self.directory.view().await?);
         let mut census = self.census(&before, silent).await?;
         *silent = census.silent.keys().cloned().collect();
+        if let Some(command) = notes::lost_restrictions(&*before, &census.reports)? {
+            self.propose(command).await?;
+        }
         // After each change, the next pass sees the result.
         if roster.has_changed || census.has_changed {
             return Ok(false);

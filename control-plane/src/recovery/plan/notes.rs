@@ -3,6 +3,7 @@
 //! The notes contain no secrets. For the backup target they hold only the paths of the key and credentials files.
 
 use crate::{
+    accounts::command::MergeRestrictions,
     directory::{
         command::{Command, Proposal, SetSetting},
         read,
@@ -17,6 +18,7 @@ use crate::{
 use bulkhead_api::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target};
 use bulkhead_model::{
     CellId, Timestamp,
+    restrictions::Restrictions,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -34,6 +36,8 @@ pub struct Notes {
     backup_target: Option<BackupTarget>,
     backup_target_since: Timestamp,
     backup_scopes: Vec<BackupScope>,
+    /// The digests of revoked tokens.
+    restrictions: Restrictions,
 }
 
 impl Notes {
@@ -47,6 +51,7 @@ impl Notes {
             backup_target: plan.target,
             backup_target_since: plan.since,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
+            restrictions: read::restrictions(view, None)?,
         })
     }
 
@@ -56,12 +61,26 @@ impl Notes {
     }
 }
 
-fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
+fn all(reports: &BTreeMap<CellId, Report>) -> impl Iterator<Item = Notes> {
     let parse = |(cell, report): (&CellId, &Report)| {
         let parsed = serde_json::from_str::<Notes>(report.configuration.notes.as_ref()?);
         parsed.inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes")).ok()
     };
-    reports.iter().filter_map(parse).max_by_key(|notes| notes.at).unwrap_or_default()
+    reports.iter().filter_map(parse)
+}
+
+fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
+    all(reports).max_by_key(|notes| notes.at).unwrap_or_default()
+}
+
+/// The command that adds the fleet's restrictions that only cells remember.
+pub fn lost_restrictions(
+    view: &dyn Reader,
+    reports: &BTreeMap<CellId, Report>,
+) -> Result<Option<MergeRestrictions>, StoreError> {
+    let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
+    let restrictions = noted.newer_than(&read::restrictions(view, None)?);
+    Ok((!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false }))
 }
 
 /// The cells that were last in service.
@@ -81,7 +100,7 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
     let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
     let target = notes.backup_target.filter(|_| is_later);
-    if target.is_some() {
+    if target.is_some() || plan.target.is_some() {
         backups.extend(
             notes.backup_scopes.into_iter().map(|scope| BackupCommand::SetBackupScope { scope, is_wanted: true }),
         );

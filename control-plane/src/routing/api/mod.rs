@@ -80,6 +80,10 @@ async fn look_up(
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
     publisher.confirm(&cx.directory).await?;
+    if cx.directory.local_cells()?.get(&lookup.cell).is_some_and(|cell| cell.state == bulkhead_api::CellState::Retired)
+    {
+        cx.health.returned_cells.lock().insert(lookup.cell.clone(), cx.env.clock.now());
+    }
     let since = cx.env.clock.machine().minus(PRESENCE_LOST);
     let routers = cx.expiries.heard().into_iter().filter_map(|(process, reported)| match process {
         Process::Router { admin } => (reported >= since).then_some(admin),

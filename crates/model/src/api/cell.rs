@@ -71,6 +71,7 @@ mod locks;
 mod purge;
 mod queues;
 mod recovery;
+mod restrictions;
 mod rewind;
 mod summary;
 mod users;
@@ -88,6 +89,7 @@ pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
 pub use recovery::{IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
+pub use restrictions::{Activation, HeldRestrictions, PendingAccounts};
 pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
     RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,

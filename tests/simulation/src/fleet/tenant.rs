@@ -66,6 +66,8 @@ pub struct Request {
     headers: Vec<(&'static str, String)>,
     body: Bytes,
     via: Entrance,
+    /// Replaces the account's root key: an access key and its secret.
+    pub key: Option<(String, String)>,
     /// The time between sending the first and the second half of the body.
     pub body_delay: Duration,
     /// Reads the outcome from the body of a response with a successful status.
@@ -85,9 +87,18 @@ impl Request {
             headers: Vec::new(),
             body: Bytes::new(),
             via: ROUTERS[0].into(),
+            key: None,
             body_delay: Duration::ZERO,
             outcome,
         }
+    }
+
+    /// An action of IAM or STS.
+    pub fn action(service: &'static str, action: &str, parameters: &[(&str, &str)]) -> Self {
+        let encode = |value: &str| value.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+        let fields: String = parameters.iter().map(|(name, value)| format!("&{name}={}", encode(value))).collect();
+        let request = Self::new("POST", "").header("content-type", "application/x-www-form-urlencoded");
+        Self { service, ..request.body(format!("Action={action}{fields}")) }
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
@@ -177,13 +188,19 @@ impl Fleet {
 
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
-        let Request { service, method, target, mut headers, body, via, body_delay, outcome } = request;
+        let Request { service, method, target, mut headers, body, via, key, body_delay, outcome } = request;
         let (to, target) = (via.address(), format!("/{}", target.trim_end_matches('?')));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
         let marker = matches!(via, Entrance::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
         headers.extend(marker.clone().map(|marker| ("amz-sdk-invocation-id", marker)));
-        let (signer, now) = (&self.tenant(account).signer, self.env.clock.wall());
+        let other = key.map(|(access_key_id, secret_access_key)| Signer {
+            region: REGIONS[0].into(),
+            access_key_id,
+            secret_access_key,
+        });
+        let signer = other.as_ref().unwrap_or(&self.tenant(account).signer);
+        let now = self.env.clock.wall();
         let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.client.get_or_init(|| Client::new(None, None));
         let mut request = client.request(method, to, &target, delayed(body, body_delay)).expect("a valid path");

@@ -7,12 +7,11 @@ pub(super) mod totals;
 
 pub(super) use send::notify;
 
-use super::{Decision, Stop, draft::Draft, moves};
+use super::{Decision, Stop, draft::Draft, identities, moves};
 use crate::{
     command::{Done, Refusal},
     format,
-    identity::Revision,
-    keys::{self, accounts, queues, tags::AccountTag},
+    keys::{accounts, queues, tags::AccountTag},
     queue::{
         Activity, Message, Place, Queue, QueueId,
         command::{QueueCommand, QueueDone, QueueRef, QueueRefusal},
@@ -99,9 +98,7 @@ pub(super) fn restart_retention(draft: &mut Draft<'_>, account: AccountId) -> Re
 
 fn retain_from(draft: &mut Draft<'_>, account: AccountId, queue: Queue, restored: Timestamp) -> Result<(), StoreError> {
     draft.put(queues::queue(account, &queue.name), &Queue { restored, ..queue });
-    let Revision(revision) = draft.get(&keys::identities::revision(account))?.unwrap_or_default();
-    draft.put(keys::identities::revision(account), &Revision(revision + 1));
-    Ok(())
+    identities::next_revision(draft, account)
 }
 
 /// Stores a message that enters `queue`. With a stale time, the message would seem old once the cell knows the time again.

@@ -25,6 +25,7 @@ use bulkhead_model::{
         cell::{CopyKind, HeldConfiguration, HeldCopy},
         control_plane::AccountState,
     },
+    restrictions::Subject,
 };
 use bulkhead_moves::{Move, Step};
 use bulkhead_replica::{Reader, StoreError};
@@ -304,13 +305,17 @@ impl Planner<'_> {
         is_served: bool,
         traces: &Traces<'_>,
     ) -> Result<(), StoreError> {
+        let restrictions = read::restrictions(self.view, Some(id))?;
         for (cell, record) in read::moves::copies(self.view, id)? {
             let can_list = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
             let is_absent = can_list && !traces.copies.contains_key(&cell) && !traces.holders.contains_key(&cell);
             // A cell refuses to begin a copy at an epoch for which it has already discarded one.
             let may_be_refused =
                 matches!(record.phase(), Some(Phase::Clearing | Phase::Copying)) && record.began < known.epoch;
-            if cell == known.cell && is_served {
+            // An operator has removed the standby, and then forbidden its region.
+            let region = read::cell(self.view, &cell)?.map(|cell| Subject::Region(cell.region));
+            let is_forbidden = region.is_some_and(|region| restrictions.is_imposed(&region) == Some(true));
+            if cell == known.cell && is_served || is_absent && is_forbidden {
                 self.plan.commands.push(MoveCommand::ForgetCopy { account: id, cell, began: record.began }.into());
             } else if is_absent && (record.state == CopyState::Following || may_be_refused) {
                 let copy = match record.standby {

@@ -39,6 +39,13 @@ pub struct Summary {
     pub skipped: Vec<(u128, u32, u32)>,
 }
 
+impl Summary {
+    /// The next entry of the account's feed, which is the first field of the position.
+    pub fn read_to(&self) -> Option<u64> {
+        postcard::take_from_bytes(&hex::decode(&self.position).ok()?).ok()?.0
+    }
+}
+
 /// An empty file in a chain's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Note {

@@ -21,6 +21,7 @@ mod location;
 mod owner;
 mod prune;
 pub mod reader;
+mod restrictions;
 mod store;
 mod survey;
 #[cfg(test)]

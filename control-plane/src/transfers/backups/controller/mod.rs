@@ -194,6 +194,9 @@ async fn make(
     archive.check_conditional_writes().await?;
     let write = |chain| jobs::write(cx, (&archive, chain), source, known.clone()).boxed();
     let point = archive::backup::back_up(&archive, source, &write).await?;
+    let held = cx.cells.restrictions(&source.link.cell, account).await?;
+    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?.merge(&held);
+    archive.save_restrictions(account, &point.chain, &restrictions).await?;
     match archive.prune(account, &point.chain, |chain| jobs::verify(cx, (&archive, chain), &source.link).boxed()).await
     {
         Ok(()) => {}

@@ -5,6 +5,7 @@
 
 use super::jobs::{self, access, unavailable};
 use crate::{
+    accounts::plan::deliver::deliver,
     context::Context,
     directory::{
         command::{
@@ -32,7 +33,11 @@ use crate::{
             task::{Report, RestoreAccount, RestoreObjects, Restoring},
         },
         moves::plan::pace,
-        standbys::{self, command::StandbyCommand},
+        standbys::{
+            self,
+            command::StandbyCommand,
+            plan::activation::{self, Source},
+        },
     },
 };
 use bulkhead_api::{BackupRestore, RestoreOutcome, Restored};
@@ -367,12 +372,14 @@ async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -
     }
     let (claims, mut keys) = (read::meta(&view)?.last_claim, Vec::new());
     for key in held.account.keys {
-        keys.extend(read::key(&view, &key)?.map(|_| key));
+        if read::key(&view, &key)?.is_some() || read::tombstones::is_key_deleted(&view, link.account, &key)? {
+            keys.push(key);
+        }
     }
     drop(view);
     link.call::<Status>(&Call::Drop { buckets: taken, keys }).await?;
     FailPoint::BackupStep.pass();
-    link.activate_outdated(began, Epoch(began.0 + 1), Terms { claims, ..Terms::default() }).await?;
+    activation::activate(cx, link, Source::Backup, began, Epoch(began.0 + 1), claims).await?;
     FailPoint::BackupStep.pass();
     Ok(())
 }
@@ -399,10 +406,12 @@ async fn adopt(
         let buckets = some.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
         cx.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
     }
-    let mut regions = last.map(|last| last.regions.clone()).unwrap_or_default();
+    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let mut regions = restrictions.regions(last.map(|last| last.regions.clone()).unwrap_or_default());
     let here = cx.directory.local_cell(&link.cell)?.map(|cell| cell.region(cx.provisioner.region()).to_owned());
     regions.extend(here.filter(|here| !regions.contains(here)));
     standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
+    deliver(&cx.directory, &cx.cells, account, None).await?;
     let (view, status) = (cx.directory.view().await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
     let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());

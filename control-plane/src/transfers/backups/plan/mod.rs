@@ -8,6 +8,7 @@ use super::{
     command::BackupCommand,
 };
 use crate::{
+    accounts::plan::restrictions,
     context::Context,
     directory::{DirectoryError, command::Refusal, read, record::backups::RestoreRecord, rules::cell},
     http::error::Failure,
@@ -56,7 +57,11 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
         Restored::Account { to } | Restored::Drill { to } => {
             let last = archive.chain(id, &point).await?.summaries.pop().map(|(last, _)| last).ok_or_else(none)?;
             let named = to.clone().or(archive.target.drill_cell.clone().filter(|_| known.is_some()));
-            let regions = known.as_ref().map_or(last.regions, |known| known.regions.clone());
+            let saved = archive.restrictions(id, skip_damaged).await?;
+            let regions = match &known {
+                Some(known) => known.regions.clone(),
+                None => restrictions::import(&cx.directory, id, None, &saved).await?.regions(last.regions),
+            };
             let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.

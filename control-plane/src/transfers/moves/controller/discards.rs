@@ -6,7 +6,11 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, read, record::moves::CopyState},
+    directory::{
+        DirectoryError, read,
+        record::moves::{CopyState, Phase},
+        rules::cell,
+    },
     transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -57,17 +61,31 @@ pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failur
     ))
 }
 
-/// The cell that lost the account to `home` in a failover and has not returned, if the copy that began at `began` was following that cell.
+/// The cell that a copy was following, if that cell has lost the account and its unsent writes were not saved.
 ///
 /// A standby that an operator has removed does not count. Any other unwanted copy does, because a failover marks the target of a running move as unwanted.
-fn missing_source(view: &dyn Reader, copy: &Link, began: Epoch, home: &CellId) -> Result<Option<CellId>, StoreError> {
+fn missing_source(
+    view: &dyn Reader,
+    copy: &Link,
+    began: Epoch,
+    follows: Option<CellId>,
+    home: &CellId,
+) -> Result<Option<CellId>, StoreError> {
     let record = read::moves::copy(view, copy.account, &copy.cell)?;
     if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
         return Ok(None);
     }
     let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
-    let missing = last.filter(|(_, record)| record.to == *home && began <= record.epoch && record.unsent.is_none());
-    Ok(missing.map(|(from, _)| from).filter(|from| *from != copy.cell))
+    if let Some((from, record)) = last.filter(|(_, record)| record.to == *home && began <= record.epoch) {
+        return Ok(Some(from).filter(|from| record.unsent.is_none() && *from != copy.cell));
+    }
+
+    // A recovered directory may have no record of the failover.
+    let Some(source) = follows.as_ref().filter(|source| *source != home) else { return Ok(None) };
+    let is_gone = read::cell(view, source)?.is_none_or(|known| !cell::runs(&known.state));
+    let is_deposed =
+        read::moves::copy(view, copy.account, source)?.is_some_and(|one| one.phase() == Some(Phase::Deposed));
+    Ok((is_gone || is_deposed).then(|| source.clone()))
 }
 
 /// Fails if a copy has read further in the feed of `lost` than `home` had when it took over. The copy may then have the only instance of some writes.
@@ -128,7 +146,8 @@ impl<'a> Prover<'a> {
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
         if let Presence::Copy { began } = presence {
-            let lost = missing_source(&cx.directory.view().await?, copy, began, &home.cell);
+            let follows = cx.cells.source_of_copy(&copy.cell, account).await?;
+            let lost = missing_source(&cx.directory.view().await?, copy, began, follows, &home.cell);
             if let Some(lost) = lost.map_err(DirectoryError::from)?
                 && let Err(failure) = check_not_ahead(copy, read_to, &home, &lost).await
             {

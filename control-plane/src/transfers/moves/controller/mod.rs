@@ -26,7 +26,10 @@ use crate::{
     limits::MOVE_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
+use bulkhead_moves::{
+    Event, Move, Mover, Step,
+    call::{self, Call, Failure},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use jobs::{DueCopies, MoveWorkers};
 use std::{collections::BTreeSet, sync::Arc};
@@ -143,6 +146,17 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     Ok(())
 }
 
+/// Tells the source of a switchover that its copy is a standby, so that a recovery of the directory finds it.
+async fn mark_standby(cx: &Context, account: AccountId) -> anyhow::Result<()> {
+    let running = read::moves::running(&cx.directory.local_view(), account)?;
+    if let Some(MoveRecord { state, purpose: Purpose::Switchover, .. }) = running
+        && let Some(source) = cx.cells.link(&state.from, account).await?
+    {
+        source.call::<()>(&Call::Pin { follower: call::follower(&state.to) }).await?;
+    }
+    Ok(())
+}
+
 struct MoveDirectory<'a> {
     cx: &'a Context,
     account: AccountId,
@@ -151,6 +165,11 @@ struct MoveDirectory<'a> {
 impl bulkhead_moves::Directory for MoveDirectory<'_> {
     fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
         let recorded = async move {
+            if let Event::Finish { .. } = event
+                && let Err(error) = mark_standby(self.cx, self.account).await
+            {
+                tracing::warn!(account = %self.account, %error, "the source of a switchover will become a standby later");
+            }
             let now = record(self.cx, self.account, seen, event).await;
             let now = now.map_err(|error| Failure::Transient(error.to_string()))?;
             now.map(|record| record.state)

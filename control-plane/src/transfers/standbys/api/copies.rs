@@ -17,19 +17,19 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub(super) fn refused(account: AccountId, why: impl ToString) -> Failure {
+pub(crate) fn refused(account: AccountId, why: impl ToString) -> Failure {
     Refusal::Standby { account, why: why.to_string() }.into()
 }
 
 /// A complete copy whose cell answers.
-pub(super) struct Usable {
+pub(crate) struct Usable {
     pub link: Link,
     /// The copy had stopped following the account.
     pub is_stale: bool,
 }
 
 /// Chooses the copy for a failover. A stale one is taken only if it is named and the failover forced. `why` is the refusal if there is no copy.
-pub(super) async fn choose(
+pub(crate) async fn choose(
     cx: &Context,
     id: AccountId,
     wanted: &BeginFailover,
@@ -77,7 +77,7 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
 }
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
-pub(super) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
+pub(crate) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
     let (account, to) = (link.account, link.cell.clone());
     if is_stale && is_served(cx, home, account).await {
         let why = format!(

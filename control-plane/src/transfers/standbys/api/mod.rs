@@ -1,11 +1,12 @@
-//! `/v1/standbys` and `/v1/accounts/{account}/failover`: records standbys and failovers, which [`super::controller`] carries out.
+//! `/v1/standbys`: records standbys, which [`super::controller`] maintains, and reports on failovers.
 
 pub mod copies;
-mod revival;
+pub(crate) mod revival;
 pub mod unsent;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
+    accounts::plan::deliver::deliver,
     context::Context,
     directory::{
         command::Refusal,
@@ -13,7 +14,7 @@ use crate::{
         read,
         record::{
             Account,
-            moves::{CopyRecord, Phase, Purpose},
+            moves::{CopyRecord, Phase},
         },
     },
     http::{
@@ -31,12 +32,9 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::{AccountMove, AddStandby, BeginFailover, Failover, SetRegions, Standby, StandbyState};
+use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::{
-    Presence,
-    call::{self, Lag},
-};
+use bulkhead_moves::call::{self, Lag};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -51,7 +49,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::OF_ACCOUNT, of_account)
         .add(endpoints::ADD, add)
         .add(endpoints::REMOVE, remove)
-        .add(endpoints::FAIL_OVER, fail_over)
         .add(endpoints::LAST_FAILOVER, last_failover)
         .add(endpoints::LIST_UNSENT, unsent::list)
         .add(endpoints::READ_UNSENT, unsent::download)
@@ -59,13 +56,13 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ABANDON_UNSENT, unsent::abandon)
 }
 
-async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), Failure> {
+pub(crate) async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), Failure> {
     cx.directory.propose(command).await?;
     cx.wake.notify_waiters();
     Ok(())
 }
 
-fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
+pub(crate) fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
     Ok(read::account(view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
 }
 
@@ -109,6 +106,10 @@ async fn set_regions(
     }
     drop(view);
     propose(&cx, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
+    // The directory enforces the regions, and the cell only keeps a copy.
+    if let Err(error) = deliver(&cx.directory, &cx.cells, account, None).await {
+        tracing::warn!(%account, %error, "the account's cell will receive its regions later");
+    }
     Ok(Json(wanted))
 }
 
@@ -229,66 +230,8 @@ async fn lag(cx: &Context, one: &Standby) -> Option<Lag> {
     cx.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
 }
 
-async fn fail_over(
-    State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(wanted): Body<BeginFailover>,
-) -> Reply<AccountMove> {
-    cx.relies_on_routing().await?;
-    if let Some(revived) = revival::run(&cx, id, &wanted).await? {
-        return Ok(Json(revived));
-    }
-    let view = cx.directory.view().await?;
-    let (home, running) = (known(&view, id)?.cell, read::moves::running(&view, id)?);
-    let mut following: Vec<_> = read::moves::copies(&view, id)?
-        .into_iter()
-        .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
-        .map(|(cell, _)| cell)
-        .collect();
-    drop(view);
-    let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
-    if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
-        return moves::api::show(State(cx), Id(id)).await;
-    }
-    following.extend(switching.clone());
-    following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
-    // If the account's cell has just returned, the failover need not leave any writes behind.
-    let cells = read::cells(&cx.directory.local_view())?;
-    cx.watch.recheck(&cx.cells, &cells, |cell| following.contains(cell) || *cell == home && !wanted.force).await;
-    let (mut furthest, mut why) = (None, "no complete standby was found; see `bulkhead account standby`".to_owned());
-    for cell in following {
-        match moves::plan::status(&cx, &cell, id).await {
-            // A fenced account is what a cell's recovery has left of the time before a switchover.
-            Ok(status) if status.read_to.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
-                why = format!("cell {cell} has lost its copy");
-            }
-            Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
-            Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
-        }
-    }
-    if let Some((_, to)) = furthest {
-        if wanted.force || is_lost(&cx, &home, id).await? {
-            propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
-        } else if switching.is_none() {
-            moves::plan::begin(&cx, id, Some(to)).await?;
-        }
-    } else {
-        let copy = copies::choose(&cx, id, &wanted, why).await?;
-        if !wanted.force && !is_lost(&cx, &home, id).await? {
-            let why = format!(
-                "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
-                 {id}` to move the account back to cell {}",
-                copy.link.cell
-            );
-            return Err(copies::refused(id, why));
-        }
-        copies::fail_over(&cx, &home, copy).await?;
-    }
-    moves::api::show(State(cx), Id(id)).await
-}
-
 /// Whether the account's cell is down. Refuses if that is not known.
-async fn is_lost(cx: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
+pub(crate) async fn is_lost(cx: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
     let ask = || moves::plan::status(cx, home, id);
     is_down(&cx.env.clock, || cx.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(

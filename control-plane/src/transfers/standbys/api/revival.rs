@@ -4,13 +4,17 @@
 
 use super::copies::{self, refused};
 use crate::{
+    accounts::plan::deliver::deliver,
     context::Context,
     directory::{caller, read, record::moves::Phase, rules::account::unique_email},
     http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
     transfers::{
         moves::{command::MoveCommand, plan::release},
-        standbys::plan::names,
+        standbys::plan::{
+            activation::{self, Source},
+            names,
+        },
     },
 };
 use bulkhead_api::{AccountMove, BeginFailover, CellState, MoveState};
@@ -23,7 +27,7 @@ use bulkhead_moves::{
 use bulkhead_replica::Reader;
 
 /// Has a copy serve a written-off account. Returns `None` for any other account.
-pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
+pub(crate) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
     // A deposed cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
@@ -123,7 +127,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     }
     // The account may have moved on since this copy began.
     let epoch = Epoch(purged_at.map_or(newest, |epoch| epoch.max(newest)).0 + EPOCHS_SKIPPED + 1);
-    link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await.map(drop).map_err(failed)
+    activation::activate(cx, link, Source::Copy, began, epoch, claims).await.map(drop).map_err(failed)
 }
 
 async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {
@@ -136,6 +140,7 @@ async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {
             format!("the email address {} now belongs to another account", held.account.email),
         ));
     }
+    deliver(&cx.directory, &cx.cells, account, None).await?;
     let record = read::moves::copy(&cx.directory.view().await?, account, &cell)?;
     if let Some(record) = record {
         cx.directory.propose(MoveCommand::ForgetCopy { account, cell, began: record.began }).await?;

@@ -85,21 +85,18 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     };
     let known = LastFailover::read(&cx.directory.view().await?, account, &cell, epoch)?;
     let mut pass = known.rescue(&old, &home);
+    let mut unlisted = 0;
     while let Some(lacking) = pass.lacking().await.map_err(failed)? {
         if let Some(locked) = lacking.iter().find(|one| one.is_locked) {
             return Err(Failure::conflict(format!("nothing was abandoned, because {} is locked", locked.name)));
         }
         versions.extend(lacking.into_iter().map(|one| one.name));
-        if versions.len() > ABANDONED_MAX {
-            let why = format!(
-                "cannot abandon more than {ABANDONED_MAX} versions in cell {cell}; fix the problem that prevents copying them"
-            );
-            return Err(Failure::conflict(why));
-        }
+        unlisted += versions.len().saturating_sub(ABANDONED_MAX);
+        versions.truncate(ABANDONED_MAX);
     }
     if !versions.is_empty() {
-        tracing::warn!(%account, %cell, versions = versions.len(), "an operator is abandoning unsent versions");
+        tracing::warn!(%account, %cell, versions = versions.len() + unlisted, "an operator is abandoning unsent versions");
         old.order(Order::Keep { epoch }, Terms::default()).await.map_err(failed)?;
     }
-    Ok(Json(Abandoned { versions }))
+    Ok(Json(Abandoned { versions, unlisted }))
 }

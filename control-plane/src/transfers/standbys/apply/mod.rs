@@ -117,6 +117,9 @@ fn add(
     if let Some(why) = why {
         return refused(id, why);
     }
+    if let Some((_, lost)) = read::moves::lost_standbys(set.view)?.into_iter().find(|(account, _)| *account == id) {
+        set.delete(keys::META, keys::lost_standby(id, &lost));
+    }
     target.accounts += u64::from(copy.is_none());
     set.reserve(&to, &target);
     set.put_copy(id, &to, Some(&CopyRecord::of_standby(account.epoch, Phase::Clearing, None)))?;
@@ -124,6 +127,12 @@ fn add(
 }
 
 fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
+    if set.view.get(keys::META, &keys::lost_standby(id, cell))?.is_some() {
+        set.delete(keys::META, keys::lost_standby(id, cell));
+        if read::moves::copy(set.view, id, cell)?.is_none() {
+            return Ok(Done::Ok);
+        }
+    }
     let Some(copy) = read::moves::copy(set.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
         return refused(id, format!("there is no standby in cell {cell}"));
     };

@@ -8,6 +8,7 @@
 
 use super::propose;
 use crate::{
+    accounts::plan::restrictions,
     context::Context,
     directory::{
         DirectoryError, read,
@@ -65,6 +66,8 @@ pub(super) async fn depose(
             Some(record) => Some(list_unsent(cx, old, record).await?),
             None => None,
         };
+        // This needs the account's cell, whereas the list above allows a failover back to the old one.
+        restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
             let lost = || {

@@ -14,7 +14,13 @@ use crate::{
     limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
     transfers::{
         moves::{self, command::MoveCommand},
-        standbys::{command::StandbyCommand, plan::names},
+        standbys::{
+            command::StandbyCommand,
+            plan::{
+                activation::{self, Source},
+                names,
+            },
+        },
     },
 };
 use bulkhead_model::AccountId;
@@ -74,14 +80,14 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
         let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         series.check(target, &target.call::<Status>(&drop).await?)?;
         FailPoint::MoveStep.pass();
-        status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
+        status = activation::activate(cx, target, Source::Copy, began, state.home().1, claims).await?;
         FailPoint::MoveStep.pass();
     }
     if !matches!(status.presence, Presence::Serving { .. }) {
         return Err(transient(status.presence).of(&target.cell));
     }
     names::adopt(cx, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
-    // Suspension, quota, limits and disabled keys may have changed since they were copied.
+    // The quota and limits may have changed since they were copied.
     deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient)?;
     names::release(cx, target, target.call(&Call::Holdings).await?, (claims, record.began)).await.map_err(transient)?;
     let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());

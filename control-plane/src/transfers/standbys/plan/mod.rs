@@ -1,5 +1,6 @@
 //! Finds the writes that a failover left behind.
 
+pub mod activation;
 pub(crate) mod names;
 
 use crate::directory::{read, record::moves::FailoverRecord};

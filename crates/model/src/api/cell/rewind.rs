@@ -80,6 +80,12 @@ pub struct CancelRewind {
 pub struct Timers {
     pub paused_rules: Vec<PausedRules>,
     pub key_deletions: Vec<KeyDeletion>,
+    /// The replication rules and webhooks that send nothing until they are confirmed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_deliveries: Vec<String>,
+    /// The resources that came back without the access that the tenant had withdrawn.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn_access: Vec<String>,
 }
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
@@ -105,6 +111,9 @@ pub struct ConfirmRules {
     /// `None` is every bucket of the account.
     #[serde(default)]
     pub bucket: Option<String>,
+    /// Also grant the withdrawn access again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restore_access: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -32,6 +32,8 @@ pub struct NodeSummary {
     pub recovery: Option<super::IndexRecovery>,
     #[serde(default)]
     pub requests: Vec<RequestCounts>,
+    #[serde(default)]
+    pub pending: super::PendingAccounts,
 }
 
 /// Kinds of requests that often fail independently of each other.

@@ -53,8 +53,9 @@ impl Feature for Accounts {
         // Nodes cache a credential for this long.
         fleet.sleep(500).await;
         let reply = fleet.send(account, Request::new("GET", "")).await;
-        let may_be_open = fleet.history().since(told.began, account, &["resume", "undelete", "recover"])
-            || fleet.history().setbacks(account).next().is_some();
+        let may_be_open = fleet.history().since(told.began, account, &["resume", "undelete"])
+            || fleet.history().setbacks(account).any(|(setback, _)| name != "suspend" || setback.to != reply.cell())
+            || name != "suspend" && fleet.history().since(told.began, account, &["recover"]);
         fleet.require(!reply.is_done() || may_be_open, Rule::Truthful, || format!("after {name}, {id} gets {reply}"));
         // Few other actions have an effect on a closed account.
         if name != "purge" && !step.one_in("stays closed", 3) {

@@ -31,6 +31,7 @@ mod outages;
 mod queues;
 mod recovery;
 mod replication;
+mod revocations;
 mod rewind;
 mod root_keys;
 mod sharing;
@@ -58,6 +59,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(endpoints::Endpoints),
         Box::<backup_store::BackupStore>::default(),
         Box::new(backups::Backups),
+        Box::<revocations::Revocations>::default(),
         Box::<rewind::Rewinds>::default(),
         Box::new(damage::Damage),
         Box::new(outages::Outages),
@@ -216,6 +218,7 @@ pub enum Rule {
     Coded,
     Resident,
     Recovered,
+    StaysRevoked,
 }
 
 impl fmt::Display for Rule {
@@ -237,6 +240,7 @@ impl fmt::Display for Rule {
             Self::Coded => "every large blob ends up as shards on separate disks, without copies",
             Self::Resident => "an account's data passes only through its allowed regions",
             Self::Recovered => "exactly the objects whose bytes survive a disaster are recovered",
+            Self::StaysRevoked => "a revocation holds while any record of it survives",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

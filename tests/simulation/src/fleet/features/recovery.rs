@@ -37,7 +37,7 @@ pub struct Recoveries {
     sources: RefCell<Vec<Source>>,
 }
 
-fn disk(world: &mut World, id: HostId) -> &mut MemoryDisk {
+pub fn disk(world: &mut World, id: HostId) -> &mut MemoryDisk {
     match world.hosts.get_mut(&id).map(|host| &mut host.program) {
         Some(Program::ControlPlane(_, disk, _)) => disk,
         _ => panic!("host {id} does not run the control plane"),

@@ -16,11 +16,7 @@ const TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
 pub struct Replication;
 
 fn iam(action: &str, parameter: &str, value: &str) -> Request {
-    let value: String = value.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let form = format!("Action={action}&Version=2010-05-08&RoleName=replication&{parameter}={value}");
-    let mut request = Request::new("POST", "").header("content-type", "application/x-www-form-urlencoded").body(form);
-    request.service = "iam";
-    request
+    Request::action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
 /// The versions with this replication status.

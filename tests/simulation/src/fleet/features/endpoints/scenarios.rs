@@ -8,7 +8,7 @@ use crate::{
         features::{Rule, objects, outages::outage, standbys},
         history::{DAY, Write},
         operator::WAIT,
-        programs::{Cell, ROUTERS, region},
+        programs::{Cell, ROUTERS, data, region},
         scenario::Fleet,
         tenant::{Entrance, Reply, Request},
     },
@@ -99,6 +99,12 @@ pub async fn return_after_failover(fleet: &Fleet) {
     stop(fleet, fleet.shape.nodes(old), Down::Kill).await;
     force_failover(fleet, kept).await;
     stop(fleet, fleet.shape.control_planes(), Down::Kill).await;
+    let cut_off = async {
+        start(fleet, fleet.shape.nodes(old)).await;
+        expect_unavailable(fleet, old).await;
+        stop(fleet, fleet.shape.nodes(old), Down::Kill).await;
+    };
+    outage(fleet, &format!("cell c{old}"), fleet.shape.nodes(old), None, cut_off).await;
     start(fleet, fleet.shape.nodes(old)).await;
     // From the first moment, every response must come from the new cell.
     for _ in 0..20 {
@@ -111,6 +117,7 @@ pub async fn return_after_failover(fleet: &Fleet) {
     expect_served(fleet, old, kept, Route::Relayed).await;
     let alone = async {
         restart(fleet, old).await;
+        confirm_routes(fleet, old).await;
         expect_unavailable(fleet, old).await;
     };
     outage(fleet, "the routers", ROUTERS.into(), Some(Down::Kill), alone).await;
@@ -137,9 +144,19 @@ pub async fn stop_shared_services(fleet: &Fleet) {
     for via in endpoints(fleet, home) {
         write_and_read(fleet, SMALL, via, via).await;
     }
+
+    // The account could have failed over while the whole cell was down.
     restart(fleet, home).await;
+    expect_unavailable(fleet, home).await;
+    confirm_routes(fleet, home).await;
     expect_served(fleet, home, home, Route::Direct).await;
     start(fleet, [fleet.shape.control_planes(), ROUTERS.into()].concat()).await;
+}
+
+/// The operator confirms the saved routes on one node, which confirms the others.
+async fn confirm_routes(fleet: &Fleet, cell: Cell) {
+    std::fs::write(data(fleet.shape.nodes(cell)[0]).join("confirm-routes"), "").expect("a writable directory");
+    fleet.sleep(NOTICED_MS).await;
 }
 
 /// Waits for all endpoints. Returns the account's cell, and the other cell of the same region.

@@ -1,0 +1,184 @@
+//! Makes the rows of an account comply with its [restrictions](crate::restrictions).
+
+mod rows;
+pub(super) mod track;
+
+use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
+use crate::{
+    command::Done,
+    copy,
+    identity::UserKey,
+    keys,
+    restrictions::{self, Paused, RestrictCommand, StoredRestriction, Withdrawn, grants::Filter},
+    rewind::RewindCommand,
+};
+use bulkhead_model::{
+    AccountId,
+    api::cell::Activation,
+    restrictions::{Restrictions, Subject},
+};
+use bulkhead_moves::{Presence, call::Terms};
+use bulkhead_replica::StoreError;
+use rows::ItemRow;
+
+pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCommand) -> Decision {
+    let presence = moves::residence(draft, account)?.presence;
+    match command {
+        RestrictCommand::Merge(known) => {
+            let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
+            if matches!(presence, Presence::Serving { .. }) || is_recovering && presence.is_withheld() {
+                merge(draft, account, &known)?;
+            }
+            if restrictions::of(draft.view(), account)?.newer_than(&known).is_empty() {
+                draft.delete(keys::restrictions::unreported(account));
+            }
+        }
+        RestrictCommand::Activate { activation, day_ms } => {
+            let Activation { began, epoch, claims, restrictions, pauses_deliveries } = activation;
+            let terms = Terms { claims, ..Terms::default() };
+            rewind::run(draft, RewindCommand::Activate { account, began, epoch, terms, day_ms })?;
+            // A repeated command must not pause what was confirmed in between.
+            if let Presence::Copy { .. } = presence {
+                merge(draft, account, &restrictions)?;
+                if pauses_deliveries {
+                    pause_deliveries(draft, &ItemRow::all(draft, account)?)?;
+                }
+            }
+        }
+        RestrictCommand::Confirm { bucket, restores_access } => {
+            confirm(draft, account, bucket.as_deref(), restores_access)?;
+        }
+    }
+    Ok(Done::Ok)
+}
+
+/// Changes an account's restrictions. At most one call for each account and command.
+pub(super) fn update(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    change: impl FnOnce(&mut Restrictions),
+) -> Result<(), StoreError> {
+    let before = restrictions::of(draft.view(), account)?;
+    let mut changed = before.clone();
+    change(&mut changed);
+    store(draft, account, &before, &before.merge(&changed));
+    Ok(())
+}
+
+fn store(draft: &mut Draft<'_>, account: AccountId, before: &Restrictions, after: &Restrictions) {
+    for (subject, _) in before.entries().filter(|(subject, _)| after.get(subject).is_none()) {
+        draft.delete(keys::restrictions::entry(account, subject));
+    }
+    for (subject, entry) in after.entries().filter(|(subject, entry)| before.get(subject) != Some(**entry)) {
+        draft.put(keys::restrictions::entry(account, subject), &StoredRestriction(subject.clone(), *entry));
+    }
+}
+
+/// Only the new entries are enforced, because the rows already reflect the others.
+fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Decision<()> {
+    let own = restrictions::of(draft.view(), account)?;
+    store(draft, account, &own, &own.merge(other));
+
+    let latest = own.latest();
+    let new = other.newer_than(&own).filter(|subject, entry| match subject {
+        Subject::Forgotten => entry.imposed > latest,
+        // The settings also close a deleted account.
+        Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
+        _ => true,
+    });
+    restrict_credentials(draft, account, &new)?;
+
+    let filter = Filter::new(&new);
+    if filter.has_effect() {
+        let rows = ItemRow::all(draft, account)?;
+        restrict_rows(draft, &rows, filter)?;
+        if new.get(&Subject::Forgotten).is_some() {
+            pause_deliveries(draft, &rows)?;
+        }
+    }
+    Ok(())
+}
+
+fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
+    if new.is_empty() {
+        return Ok(());
+    }
+    let before = draft.get(&keys::accounts::settings(account))?.unwrap_or_default();
+    let mut settings = before.clone();
+    settings.suspended = new.is_imposed(&Subject::Suspension).unwrap_or(settings.suspended);
+
+    for key in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
+        let is_deleted = new.get(&Subject::DeletedKey(key.clone())).is_some();
+        let is_disabled = new.is_imposed(&Subject::DisabledKey(key.clone()));
+        let Some(user_key) = draft.get(&keys::identities::user_key(&key))? else {
+            if is_deleted {
+                accounts::delete_credential(draft, &key, account)?;
+            } else if let Some(is_disabled) = is_disabled {
+                settings.disabled_keys.retain(|other| *other != key);
+                settings.disabled_keys.extend(is_disabled.then_some(key));
+            }
+            continue;
+        };
+
+        if is_deleted {
+            identities::delete_key(draft, account, &key);
+        } else if is_disabled == Some(true) {
+            draft.put(keys::identities::user_key(&key), &UserKey { is_active: false, ..user_key });
+        } else {
+            continue;
+        }
+        identities::next_revision(draft, account)?;
+    }
+
+    if settings != before {
+        accounts::store_settings(draft, account, &settings)?;
+    }
+    Ok(())
+}
+
+fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) -> Result<(), StoreError> {
+    for ItemRow { account, item, family, key } in rows {
+        let original = draft.now(*family, key)?;
+        let restricted = filter.apply(draft, *account, item, original.clone())?;
+        if restricted != original {
+            draft.put_or_delete(*family, key, restricted);
+            draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
+            if !item.is_delivery() {
+                draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
+            }
+            identities::next_revision(draft, *account)?;
+        }
+    }
+    Ok(())
+}
+
+fn pause_deliveries(draft: &mut Draft<'_>, rows: &[ItemRow]) -> Result<(), StoreError> {
+    for row in rows.iter().filter(|row| row.item.is_delivery()) {
+        if draft.now(row.family, &row.key)?.is_some() {
+            draft.put(keys::restrictions::paused(row.account, &row.item), &Paused(row.item.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// [`track`] then lifts the restrictions, as it does when a tenant grants access again.
+fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, restores_access: bool) -> Decision<()> {
+    let is_selected = |row: &ItemRow| {
+        bucket.is_none_or(|name| row.family == keys::buckets::FAMILY && row.item.name == name.as_bytes())
+    };
+    timers::confirm_rules(draft, account, bucket)?;
+
+    for item in restrictions::paused(draft.view(), account)? {
+        if ItemRow::of(draft, account, item.clone())?.is_none_or(|row| is_selected(&row)) {
+            draft.delete(keys::restrictions::paused(account, &item));
+        }
+    }
+
+    for Withdrawn { item, original } in restrictions::withdrawn(draft.view(), account)? {
+        if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
+            draft.put_or_delete(row.family, &row.key, original);
+            identities::next_revision(draft, account)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! The restrictions of accounts, and the configuration that awaits a confirmation.
+//!
+//! | family | key | value |
+//! |---|---|---|
+//! | `accounts` | `1c`, account, hash of the subject | [`StoredRestriction`] |
+//! | `accounts` | `1d`, account, hash of the item | [`Paused`] |
+//! | `accounts` | `1e`, account, hash of the item | [`Withdrawn`] |
+//! | `meta` | `27`, account | nothing: the directory may lack some restrictions |
+
+use super::{Row, accounts, meta, tags::AccountTag};
+use crate::restrictions::{Item, Paused, StoredRestriction, Withdrawn};
+use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_replica::record::{Record, append};
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+
+pub const TAGS: [AccountTag; 3] = [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn];
+/// Prefix of the keys of [`unreported`].
+pub const UNREPORTED: [u8; 1] = [0x27];
+
+pub fn entry(account: AccountId, subject: &Subject) -> Row<StoredRestriction> {
+    hashed(AccountTag::Restriction, account, subject)
+}
+
+pub fn paused(account: AccountId, item: &Item) -> Row<Paused> {
+    hashed(AccountTag::Paused, account, item)
+}
+
+pub fn withdrawn(account: AccountId, item: &Item) -> Row<Withdrawn> {
+    hashed(AccountTag::Withdrawn, account, item)
+}
+
+pub fn unreported(account: AccountId) -> Row<()> {
+    Row::new(meta::FAMILY, [&UNREPORTED[..], &account.value().to_be_bytes()].concat())
+}
+
+fn hashed<T: Record>(tag: AccountTag, account: AccountId, name: &impl Serialize) -> Row<T> {
+    let hash = Sha256::digest(append(name, Vec::new()));
+    Row::new(accounts::FAMILY, [&accounts::of_kind(tag, account), &hash[..]].concat())
+}

@@ -1,0 +1,263 @@
+//! The grants and denials in each kind of row. One traversal both lists them and makes the row comply with
+//! restrictions, so the two cannot disagree.
+
+use super::{
+    Item, ItemKind,
+    statements::{self, Document},
+    withdrawals::Withdrawals,
+};
+use crate::{
+    access::{BucketAccess, Grantee, Ownership, PublicAccessBlock},
+    format::{self, Record},
+    history::Rows,
+    identity::{Identity, IdentityKind, IdentityProvider, ManagedPolicy, NamedPolicy, UserKey},
+    keys,
+    named_key::{KeyState, NamedKey},
+    queue::{Queue, topic::Topic},
+    replication::Replication,
+    version::Tags,
+};
+use bulkhead_model::{
+    AccountId,
+    restrictions::{Restrictions, Subject},
+};
+use bulkhead_replica::StoreError;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// The inline policy that receives the `Deny` statements that an identity lacks.
+const DENIALS_POLICY: &str = "BulkheadRestrictions";
+
+/// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
+#[derive(Default)]
+pub struct Filter {
+    imposed: Withdrawals,
+    /// The withdrawals are not all known any more.
+    withdraws_all: bool,
+    /// The grants and denials of the rows so far.
+    pub seen: BTreeSet<Subject>,
+}
+
+impl Filter {
+    pub fn new(restrictions: &Restrictions) -> Self {
+        let withdraws_all = restrictions.get(&Subject::Forgotten).is_some();
+        Self { imposed: Withdrawals::new(restrictions), withdraws_all, seen: BTreeSet::new() }
+    }
+
+    pub fn has_effect(&self) -> bool {
+        self.withdraws_all || !self.imposed.is_empty()
+    }
+
+    /// Returns the value that the row should have.
+    pub fn apply(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        item: &Item,
+        value: Option<Bytes>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
+        let stored = match &value {
+            Some(stored) => stored.clone(),
+            None if item.kind == ItemKind::BucketAccess => format::encode(&BucketAccess::default()).into(),
+            None => return Ok(None),
+        };
+
+        let changed = match item.kind {
+            ItemKind::User | ItemKind::Group | ItemKind::Role => {
+                let before: Identity = format::decode(&stored)?;
+                let after = self.identity(rows, account, before.clone())?;
+                (after != before).then(|| format::encode(&after).into())
+            }
+            ItemKind::Policy => edit(&stored, |policy: &mut ManagedPolicy| {
+                for version in policy.versions.iter_mut().filter(|version| version.number == policy.default) {
+                    self.required_policy(&policy.id, &mut version.document);
+                }
+            })?,
+            ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
+                provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
+            })?,
+            ItemKind::KmsKey => edit(&stored, |key| self.kms_key(key))?,
+            ItemKind::Queue if item.is_webhook() => {
+                return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
+            }
+            ItemKind::Queue => {
+                edit(&stored, |queue: &mut Queue| self.policy_attribute(&scope("queue"), &mut queue.attributes))?
+            }
+            ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
+                self.policy_attribute(&scope("topic"), &mut topic.attributes);
+                topic.subscriptions.retain(|one| self.is_current(&scope("topic"), format!("subscription {}", one.id)));
+            })?,
+            ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
+            ItemKind::Replication => edit(&stored, |replication: &mut Replication| {
+                for rule in replication.rules.iter_mut().filter(|rule| rule.is_enabled) {
+                    rule.is_enabled = self.is_current(&scope("bucket"), format!("replica {}", rule.destination.bucket));
+                }
+            })?,
+            ItemKind::AccessKey => edit(&stored, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?,
+            ItemKind::Lifecycle => None,
+        };
+        Ok(changed.or(value))
+    }
+
+    fn identity(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        mut identity: Identity,
+    ) -> Result<Identity, StoreError> {
+        let id = identity.id.clone();
+        let denied_before = denials_of(rows, account, &identity)?;
+        identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
+        identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
+        identity.groups.retain(|name| self.keeps(&id, format!("group {name}")));
+        identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
+        identity.policies.retain(|policy| !policy.document.is_empty());
+        if let Some(role) = &mut identity.role {
+            self.required_policy(&format!("{id} trust"), &mut role.trust);
+        }
+
+        // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
+        let present = denials_of(rows, account, &identity)?;
+        let mut missing: BTreeSet<_> = denied_before.into_iter().filter(|one| !present.contains(one)).collect();
+        missing.extend(self.missing_denials(&id, present));
+        if !missing.is_empty() {
+            let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
+            let mut document = earlier.map(|policy| policy.document).unwrap_or_default();
+            self.statements(&id, &mut document, &Vec::from_iter(missing));
+            identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
+        }
+        Ok(identity)
+    }
+
+    fn kms_key(&mut self, key: &mut NamedKey) {
+        let scope = format!("key {}", key.id);
+        self.required_policy(&scope, &mut key.policy);
+        if self.block(&scope, "use", key.state != KeyState::Enabled) && key.state == KeyState::Enabled {
+            key.state = KeyState::Disabled;
+        }
+    }
+
+    fn bucket_access(&mut self, scope: &str, access: &mut BucketAccess) {
+        let mut policy = access.policy.take().unwrap_or_default();
+        self.policy(scope, &mut policy);
+        access.policy = Some(policy).filter(|policy| !policy.is_empty());
+
+        access.grants.retain(|grant| {
+            let grantee = match &grant.to {
+                Grantee::Everyone => "everyone",
+                Grantee::AnyAccount => "any account",
+                Grantee::Account(id) => id,
+            };
+            self.keeps(scope, format!("acl {} {grantee}", grant.permission as u8))
+        });
+        if self.block(scope, "acls", access.ownership == Ownership::Enforced) {
+            access.ownership = Ownership::Enforced;
+        }
+
+        let open = PublicAccessBlock { new_acls: false, acls: false, new_policies: false, policies: false };
+        let before = access.block.unwrap_or(open);
+        let after = PublicAccessBlock {
+            new_acls: self.block(scope, "new public acls", before.new_acls),
+            acls: self.block(scope, "public acls", before.acls),
+            new_policies: self.block(scope, "new public policies", before.new_policies),
+            policies: self.block(scope, "public policies", before.policies),
+        };
+        if after != before {
+            access.block = Some(after);
+        }
+    }
+
+    fn policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
+        let stored = attributes.iter().find(|(name, _)| name == "Policy");
+        let before = stored.map(|(_, policy)| policy.clone()).unwrap_or_default();
+        let mut after = before.clone();
+        self.policy(scope, &mut after);
+        if after != before {
+            attributes.retain(|(name, _)| name != "Policy");
+            attributes.extend((!after.is_empty()).then(|| ("Policy".to_owned(), after)));
+        }
+    }
+
+    fn required_policy(&mut self, scope: &str, text: &mut String) {
+        let mut before = Document::parse(text);
+        self.policy(scope, text);
+        if text.is_empty() {
+            before.disable();
+            *text = before.into_text();
+        }
+    }
+
+    /// An empty text stands for a missing policy.
+    fn policy(&mut self, scope: &str, text: &mut String) {
+        let missing = self.missing_denials(scope, Document::parse(text).denials());
+        self.statements(scope, text, &missing);
+    }
+
+    fn statements(&mut self, scope: &str, text: &mut String, added: &[String]) {
+        let mut document = Document::parse(text);
+        let is_withdrawn = |one: &mut _| !statements::is_denial(one) && !self.keeps(scope, statements::canonical(one));
+        let withdrawn: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
+        if withdrawn.is_empty() && added.is_empty() {
+            return;
+        }
+
+        if !self.withdraws_all {
+            document.statements.extend(self.imposed.remainders(scope, &withdrawn));
+        }
+        document.statements.extend(added.iter().map(|denial| statements::parse(denial)));
+        *text = document.into_text();
+    }
+
+    fn keeps(&mut self, scope: &str, what: String) -> bool {
+        self.is_current(scope, what) && !self.withdraws_all
+    }
+
+    /// Whether a grant is not known to be withdrawn.
+    fn is_current(&mut self, scope: &str, what: String) -> bool {
+        let is_withdrawn = self.imposed.is_withdrawn(scope, &statements::parse(&what));
+        self.seen.insert(Subject::Grant { scope: scope.into(), what });
+        !is_withdrawn
+    }
+
+    /// Returns whether a setting that blocks access should be on.
+    fn block(&mut self, scope: &str, name: &str, is_on: bool) -> bool {
+        let missing = self.missing_denials(&format!("{scope} {name}"), Vec::from_iter(is_on.then(String::new)));
+        is_on || !missing.is_empty()
+    }
+
+    fn missing_denials(&mut self, scope: &str, present: Vec<String>) -> Vec<String> {
+        let missing = self.imposed.denials(scope).filter(|denial| !present.contains(denial)).cloned().collect();
+        self.seen.extend(present.into_iter().map(|what| Subject::Denial { scope: scope.into(), what }));
+        missing
+    }
+}
+
+/// The `Deny` statements in the inline and attached policies of an identity and its groups.
+fn denials_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<String>, StoreError> {
+    let mut documents: Vec<_> = identity.policies.iter().map(|policy| policy.document.clone()).collect();
+    for name in &identity.attached {
+        if let Some(ManagedPolicy { versions, default, .. }) = rows.row(&keys::identities::policy(account, name))? {
+            documents.extend(versions.into_iter().filter(|one| one.number == default).map(|one| one.document));
+        }
+    }
+
+    let mut denials: Vec<_> = documents.iter().flat_map(|text| Document::parse(text).denials()).collect();
+    for name in &identity.groups {
+        if let Some(group) = rows.row(&keys::identities::identity(account, IdentityKind::Group, name))? {
+            denials.extend(denials_of(rows, account, &group)?);
+        }
+    }
+    Ok(denials)
+}
+
+/// Returns the new value of a row, or `None` if `change` leaves it as it is.
+fn edit<T: Record + Clone + PartialEq>(
+    stored: &[u8],
+    change: impl FnOnce(&mut T),
+) -> Result<Option<Bytes>, StoreError> {
+    let before: T = format::decode(stored)?;
+    let mut after = before.clone();
+    change(&mut after);
+    Ok((after != before).then(|| format::encode(&after).into()))
+}

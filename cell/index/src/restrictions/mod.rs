@@ -1,0 +1,131 @@
+//! The cell's copy of an account's [`Restrictions`], and the configuration that awaits a confirmation.
+//!
+//! The index records every withdrawal of access. When older rows come back, or newer restrictions arrive, it changes
+//! the rows to comply. Requests therefore read the restrictions only for sessions, which have no rows.
+
+pub(crate) mod grants;
+mod statements;
+pub(crate) mod withdrawals;
+
+use crate::{
+    keys::{self, accounts, tags::AccountTag, within},
+    queue::{Queue, read::rows},
+};
+use bulkhead_model::{
+    AccountId,
+    api::cell::Activation,
+    restrictions::{Entry, Restrictions, Subject},
+};
+use bulkhead_replica::{Family, Reader, StoreError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestrictCommand {
+    /// Applies the directory's restrictions, unless the account is a copy or is being moved.
+    Merge(Restrictions),
+    Activate {
+        activation: Activation,
+        day_ms: u64,
+    },
+    /// Resumes what is paused in the account, or in one bucket.
+    Confirm {
+        bucket: Option<String>,
+        restores_access: bool,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRestriction(pub Subject, pub Entry);
+
+/// A row of an account's configuration, identified in the same way in every cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    pub kind: ItemKind,
+    /// The name of the bucket, or the part of the row's key after the account.
+    pub name: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ItemKind {
+    Policy,
+    Group,
+    User,
+    Role,
+    Provider,
+    KmsKey,
+    Queue,
+    Topic,
+    BucketAccess,
+    Replication,
+    Lifecycle,
+    AccessKey,
+}
+
+impl Item {
+    pub fn new(kind: ItemKind, name: impl AsRef<[u8]>) -> Self {
+        Self { kind, name: name.as_ref().to_vec() }
+    }
+
+    pub fn is_webhook(&self) -> bool {
+        self.kind == ItemKind::Queue && self.name.starts_with(Queue::WEBHOOK_PREFIX.as_bytes())
+    }
+
+    /// Whether the item sends data out of the account.
+    pub fn is_delivery(&self) -> bool {
+        self.kind == ItemKind::Replication || self.is_webhook()
+    }
+}
+
+/// Lifecycle rules, a delivery or a loss of access that an operator must confirm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Paused(pub Item);
+
+/// The value that a row had before restrictions were applied to it. Kept until the row changes again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawn {
+    pub item: Item,
+    pub original: Option<Bytes>,
+}
+
+pub fn of(view: &dyn Reader, account: AccountId) -> Result<Restrictions, StoreError> {
+    let stored = rows(view, &accounts::of_kind(AccountTag::Restriction, account), &[], usize::MAX)?;
+    Ok(Vec::from_iter(stored.into_iter().map(|(_, StoredRestriction(subject, entry))| (subject, entry))).into())
+}
+
+pub fn entry(view: &dyn Reader, account: AccountId, subject: &Subject) -> Result<Option<Entry>, StoreError> {
+    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|StoredRestriction(_, entry)| entry))
+}
+
+pub fn paused(view: &dyn Reader, account: AccountId) -> Result<Vec<Item>, StoreError> {
+    let stored = rows(view, &accounts::of_kind(AccountTag::Paused, account), &[], usize::MAX)?;
+    Ok(stored.into_iter().map(|(_, Paused(item))| item).collect())
+}
+
+pub fn is_paused(view: &dyn Reader, account: AccountId, kind: ItemKind, name: &str) -> Result<bool, StoreError> {
+    Ok(keys::restrictions::paused(account, &Item::new(kind, name)).get(view)?.is_some())
+}
+
+pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {
+    let stored = rows(view, &accounts::of_kind(AccountTag::Withdrawn, account), &[], usize::MAX)?;
+    Ok(stored.into_iter().map(|(_, withdrawn)| withdrawn).collect())
+}
+
+/// Up to `max` accounts above `after` that have a row whose key consists of `tag`, the account and possibly more.
+pub fn accounts_with(
+    view: &dyn Reader,
+    family: Family,
+    tag: u8,
+    after: Option<AccountId>,
+    max: usize,
+) -> Result<Vec<AccountId>, StoreError> {
+    let mut cursor = view.cursor_before(family, &[tag + 1]);
+    let mut found: Vec<AccountId> = Vec::new();
+    while found.len() < max {
+        let next = found.last().copied().or(after).map_or(0, |last| last.value() + 1);
+        cursor.seek(&[&[tag][..], &next.to_be_bytes()].concat())?;
+        let Some((rest, _)) = within(&*cursor, &[tag]) else { break };
+        found.push(accounts::account("a row of an account", rest.get(..8).unwrap_or(rest))?);
+    }
+    Ok(found)
+}

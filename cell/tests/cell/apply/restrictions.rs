@@ -1,0 +1,146 @@
+//! Access that was withdrawn stays withdrawn when an account goes back in time.
+
+use super::moves::{Copier, target};
+use bulkhead_cell_index::{
+    command::Command,
+    gate::Gate,
+    identity::{Identity, IdentityChange, IdentityKind::User, NamedPolicy},
+    restrictions::{self, RestrictCommand},
+    testing::{
+        World, account,
+        undo::{go_back, logged, moment, whole},
+    },
+};
+use bulkhead_model::{
+    ClaimId, Epoch, Timestamp,
+    api::cell::Activation,
+    restrictions::{Restrictions, Subject},
+};
+
+const GET: &str = r#"{"Action":"s3:GetObject","Effect":"Allow","Resource":"*"}"#;
+const PUT: &str = r#"{"Action":"s3:PutObject","Effect":"Allow","Resource":"*"}"#;
+const ALL: &str = r#"{"Action":["s3:*"],"Effect":"Allow","Resource":"*"}"#;
+const DENY: &str = r#"{"Action":"s3:GetObject","Effect":"Deny","Resource":"*"}"#;
+
+type Statements = &'static [&'static str];
+
+fn set_statements(world: &mut World, statements: &[&str]) {
+    let document = format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
+    let user = Identity {
+        name: "app".into(),
+        id: "AIDA1".into(),
+        path: "/".into(),
+        created: Timestamp(1),
+        tags: Vec::new(),
+        policies: Vec::from_iter((!statements.is_empty()).then(|| NamedPolicy { name: "own".into(), document })),
+        attached: Vec::new(),
+        groups: Vec::new(),
+        role: None,
+    };
+    let changes = vec![IdentityChange::Identity { kind: User, name: "app".into(), identity: Some(user) }];
+    let revision = world.view().identities_revision(account(1)).expect("memory");
+    world.must(Command::ChangeIdentities { account: account(1), revision, changes });
+}
+
+fn statements(world: &World) -> Vec<&'static str> {
+    let user = world.view().identity(account(1), User, "app").expect("memory").expect("it exists");
+    let is_present = |statement: &&str| user.policies.iter().any(|policy| policy.document.contains(statement));
+    [GET, PUT, ALL, DENY].into_iter().filter(is_present).collect()
+}
+
+fn record(world: &World) -> Restrictions {
+    restrictions::of(&world.store, account(1)).expect("memory")
+}
+
+fn copy_of(world: &mut World) -> World {
+    let mut copy = target();
+    Copier::begin(world, &mut copy, 1, None).catch_up(world, &mut copy);
+    copy
+}
+
+fn activate(copy: &mut World, restrictions: Restrictions) {
+    let activation =
+        Activation { began: Epoch(1), epoch: Epoch(2), claims: ClaimId(10), restrictions, pauses_deliveries: false };
+    copy.must(Command::Restrict(account(1), RestrictCommand::Activate { activation, day_ms: 1 }));
+}
+
+#[test]
+fn outdated_copy_loses_only_the_access_that_was_withdrawn() {
+    let cases: [(&str, &[Statements], Statements); 8] = [
+        ("widened for a while", &[&[GET, ALL], &[GET]], &[GET]),
+        ("widened twice", &[&[ALL], &[GET], &[ALL], &[]], &[]),
+        ("removed", &[&[GET]], &[GET]),
+        ("widened", &[&[ALL]], &[GET, PUT]),
+        ("widened and then removed", &[&[ALL], &[]], &[]),
+        ("granted again", &[&[], &[GET, PUT]], &[GET, PUT]),
+        ("denied", &[&[GET, PUT, DENY]], &[GET, PUT, DENY]),
+        ("denied for a while", &[&[GET, PUT, DENY], &[GET, PUT]], &[GET, PUT]),
+    ];
+    for (case, changes, expected) in cases {
+        let mut world = World::new();
+        set_statements(&mut world, &[GET, PUT]);
+        let mut copy = copy_of(&mut world);
+        changes.iter().for_each(|statements| set_statements(&mut world, statements));
+
+        activate(&mut copy, record(&world));
+
+        assert_eq!(statements(&copy), expected, "{case}");
+    }
+}
+
+#[test]
+fn narrowed_statement_comes_back_narrowed() {
+    let mut world = World::new();
+    set_statements(&mut world, &[ALL]);
+    let mut copy = copy_of(&mut world);
+    set_statements(&mut world, &[GET, PUT]);
+    set_statements(&mut world, &[GET]);
+
+    activate(&mut copy, record(&world));
+
+    assert_eq!(statements(&copy), [GET]);
+}
+
+#[test]
+fn copy_that_is_older_than_the_record_of_withdrawals_keeps_no_grant() {
+    let mut world = World::new();
+    set_statements(&mut world, &[GET]);
+    let mut copy = copy_of(&mut world);
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Subject::Forgotten, Timestamp(5));
+
+    activate(&mut copy, restrictions);
+
+    assert!(statements(&copy).is_empty());
+}
+
+#[test]
+fn suspension_applies_from_the_activation_on_and_stops_jobs() {
+    let mut copy = copy_of(&mut World::new());
+    let may_act = |world: &World| Gate::default().may_act(&world.store, account(1)).expect("memory");
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Subject::Suspension, Timestamp(5));
+
+    activate(&mut copy, restrictions.clone());
+    assert!(!may_act(&copy));
+
+    restrictions.lift(Subject::Suspension);
+    copy.must(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+    assert!(may_act(&copy));
+}
+
+#[test]
+fn rewind_restores_withdrawn_access_only_on_request() {
+    let mut world = logged(World::new());
+    set_statements(&mut world, &[GET, PUT]);
+    let before = moment(&mut world);
+    set_statements(&mut world, &[GET, DENY]);
+    go_back(&mut world, whole(before));
+
+    for (restores_access, expected) in [(false, [GET, DENY]), (true, [GET, PUT])] {
+        world.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+        assert_eq!(statements(&world), expected);
+    }
+    assert_eq!(record(&world).imposed().count(), 0);
+    assert_eq!(restrictions::withdrawn(&world.store, account(1)).expect("memory"), []);
+}

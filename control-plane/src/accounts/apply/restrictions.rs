@@ -1,0 +1,166 @@
+//! Keeps the directory's accounts, keys and tokens in agreement with its copies of [`Restrictions`].
+
+use super::settings;
+use crate::{
+    accounts::command::MergeRestrictions,
+    directory::{
+        change_set::{ChangeSet, Decision},
+        command::Done,
+        format::{self, V13},
+        keys::{self, Unsettled},
+        read,
+        record::{Account, Key, KeyState, gone::StoredRestrictions},
+        rules::account::is_settled,
+    },
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId,
+    api::control_plane::AccountState,
+    restrictions::{Restrictions, Subject},
+};
+use bulkhead_replica::{Mutation, StoreError};
+use std::collections::BTreeMap;
+
+pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
+    set.is_import = true;
+    let known = read::restrictions(set.view, command.account)?;
+    let merged = known.merge(&command.restrictions);
+    match command.account {
+        Some(account) => restrict_account(set, account, &merged, command.needs_delivery)?,
+        None => revoke_tokens(set, &merged)?,
+    }
+    if merged != known {
+        set.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
+    }
+    Ok(Done::Ok)
+}
+
+fn restrict_account(
+    set: &mut ChangeSet<'_>,
+    id: AccountId,
+    restrictions: &Restrictions,
+    needs_delivery: bool,
+) -> Decision<()> {
+    let Some(before) = read::account(set.view, id)?.filter(|known| is_settled(known.state)) else { return Ok(()) };
+    let mut account = Account { regions: restrictions.regions(before.regions.clone()), ..before.clone() };
+    // A recovery also suspends accounts that may have been deleted, so a lifted entry resumes nothing here.
+    if account.state == AccountState::Active && restrictions.is_imposed(&Subject::Suspension) == Some(true) {
+        account.state = AccountState::Suspended;
+        account.since = set.time();
+    }
+
+    let mut has_new_settings = account.state != before.state;
+    for key in &before.keys {
+        let Some(record) = read::key(set.view, key)? else { continue };
+        if restrictions.get(&Subject::DeletedKey(key.clone())).is_some() {
+            super::keys::begin_delete(set, id, key.clone())?;
+        } else if restrictions.is_imposed(&Subject::DisabledKey(key.clone())) == Some(!record.disabled) {
+            set.put_key(key, &Key { disabled: !record.disabled, ..record })?;
+            has_new_settings = true;
+        }
+    }
+
+    if has_new_settings {
+        settings::changed(set, id, &mut account)?;
+    } else if account != before {
+        set.put_account(id, &account)?;
+    }
+    if needs_delivery {
+        set.unsettled(&Unsettled::Settings(id));
+    }
+    Ok(())
+}
+
+fn revoke_tokens(set: &mut ChangeSet<'_>, restrictions: &Restrictions) -> Result<(), StoreError> {
+    for (name, token) in read::tokens(set.view)? {
+        if restrictions.get(&Subject::Token(token.digest)).is_some() {
+            set.delete_token(&name)?;
+        }
+    }
+    // The first token is in a file, and has no record to delete.
+    for subject in restrictions.imposed() {
+        if let Subject::Token(digest) = subject {
+            set.put(keys::META, keys::revoked(digest), &());
+        }
+    }
+    Ok(())
+}
+
+/// The subjects to impose (true) or lift.
+type Changes = Vec<(Subject, bool)>;
+
+/// Derives restrictions from the records that a command has changed.
+pub fn track(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
+    if set.format < V13 || set.is_import {
+        return Ok(());
+    }
+    let mut all = BTreeMap::<_, Changes>::new();
+    for mutation in set.mutations() {
+        if let Some((account, changes)) = changes_in(set, mutation)?.filter(|(_, changes)| !changes.is_empty()) {
+            all.entry(account).or_default().extend(changes);
+        }
+    }
+
+    for (account, changes) in all {
+        // The other changes are already waiting for their delivery to the cell.
+        if let Some(id) = account.filter(|_| changes.iter().any(|(subject, _)| matches!(subject, Subject::Region(_)))) {
+            set.unsettled(&Unsettled::Settings(id));
+        }
+        let known = read::restrictions(set.view, account)?;
+        let mut changed = known.clone();
+        changes.into_iter().for_each(|(subject, is_imposed)| changed.set(subject, is_imposed, set.time()));
+        set.put(keys::META, keys::restrictions(account), &StoredRestrictions(known.merge(&changed)));
+    }
+    Ok(())
+}
+
+fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option<AccountId>, Changes)>, StoreError> {
+    let (family, key, value) = match mutation {
+        Mutation::Put { family, key, value } => (*family, key, Some(value.as_slice())),
+        Mutation::Delete { family, key } => (*family, key, None),
+        Mutation::DeleteRange { .. } => return Ok(None),
+    };
+    let name = String::from_utf8_lossy(key);
+    let revocation = |digest: String| (None, vec![(Subject::Token(digest), true)]);
+
+    Ok(if family == keys::ACCOUNTS {
+        let id = read::account_key(key)?;
+        let after: Option<Account> = value.map(format::decode).transpose()?;
+        read::account(set.view, id)?.map(|before| (Some(id), account_changes(&before, after.as_ref())))
+    } else if family == keys::KEYS {
+        let id = read::text_id("an access key", key)?;
+        let after: Option<Key> = value.map(format::decode).transpose()?;
+        let before = read::key(set.view, &id)?.filter(|before| before.state == KeyState::Active);
+        before.map(|before| (Some(before.account), Vec::from_iter(key_change(id, &before, after.as_ref()))))
+    } else if family == keys::TOKENS && value.is_none() {
+        read::token(set.view, &name)?.map(|token| revocation(token.digest))
+    } else {
+        name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META).map(|digest| revocation(digest.into()))
+    })
+}
+
+fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
+    let was_suspended = before.state == AccountState::Suspended;
+    // The suspension of a written-off account may be older than this format.
+    let Some(after) = after else { return Vec::from_iter(was_suspended.then_some((Subject::Suspension, true))) };
+
+    let mut changes = Changes::new();
+    if after.state == if was_suspended { AccountState::Active } else { AccountState::Suspended } {
+        changes.push((Subject::Suspension, !was_suspended));
+    }
+    // Without entries, an account stays in the region of its cell.
+    let is_created = before.state == AccountState::Creating && after.state == AccountState::Active;
+    if before.regions != after.regions || is_created && after.regions.len() > 1 {
+        let regions = before.regions.iter().chain(&after.regions);
+        changes.extend(regions.map(|region| (Subject::Region(region.clone()), !after.regions.contains(region))));
+    }
+    changes
+}
+
+fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Subject, bool)> {
+    match after {
+        Some(after) if after.state == KeyState::Deleting => Some((Subject::DeletedKey(id), true)),
+        Some(after) => (before.disabled != after.disabled).then_some((Subject::DisabledKey(id), after.disabled)),
+        None => before.disabled.then_some((Subject::DisabledKey(id), true)),
+    }
+}

@@ -1,0 +1,64 @@
+//! Exchanges an account's restrictions between the directory and cells.
+
+use crate::{
+    accounts::command::MergeRestrictions,
+    cell_client::{CellError, Cells},
+    directory::{Directory, DirectoryError, format::V13, read},
+};
+use bulkhead_model::{AccountId, CellId, restrictions::Restrictions};
+
+/// Merges the restrictions that were found in the cell `source` or in a backup, and returns all that are known.
+pub async fn import(
+    directory: &Directory,
+    account: AccountId,
+    source: Option<&CellId>,
+    found: &Restrictions,
+) -> Result<Restrictions, DirectoryError> {
+    let view = directory.view().await?;
+    let known = read::restrictions(&view, Some(account))?;
+    let is_home = read::account(&view, account)?.is_some_and(|record| Some(&record.cell) == source);
+    drop(view);
+
+    // Even without new entries, the account's record may have come from an older state.
+    let merged = known.merge(found);
+    if !merged.is_empty() && directory.replica().version() >= V13 {
+        let restrictions = found.newer_than(&known);
+        let needs_delivery = if is_home { merged != *found } else { !restrictions.is_empty() };
+        directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery }).await?;
+    }
+    Ok(merged)
+}
+
+/// Gives the directory and the account's own cell the entries that only the other has.
+pub async fn synchronize(
+    directory: &Directory,
+    cells: &Cells,
+    account: AccountId,
+    home: &CellId,
+) -> Result<(), CellError> {
+    let held = cells.restrictions(home, account).await?;
+    let merged = import(directory, account, Some(home), &held).await?;
+    if merged != held {
+        cells.merge_restrictions(home, account, &merged).await?;
+    }
+    Ok(())
+}
+
+/// Saves the restrictions that any cell has of an account, and passes them on to the account's own cell.
+pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, cell: &CellId) -> Result<(), CellError> {
+    let merged = import(directory, account, Some(cell), &cells.restrictions(cell, account).await?).await?;
+    let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
+    if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
+        cells.merge_restrictions(&record.cell, account, &merged).await?;
+        // A cell cannot take them during a move or before its upgrade. `cell` then reports them again.
+        if !merged.newer_than(&cells.restrictions(&record.cell, account).await?).is_empty() {
+            return Ok(());
+        }
+    }
+
+    // This tells the cell that the directory has them.
+    if directory.replica().version() >= V13 {
+        cells.merge_restrictions(cell, account, &merged).await?;
+    }
+    Ok(())
+}

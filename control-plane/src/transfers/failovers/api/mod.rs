@@ -1,0 +1,94 @@
+//! `POST /v1/accounts/{account}/failover`.
+
+mod backups;
+
+use crate::{
+    context::Context,
+    directory::{
+        read,
+        record::moves::{Phase, Purpose},
+    },
+    http::{
+        error::Reply,
+        extract::{Body, Id},
+        routes::Routes,
+    },
+    transfers::{
+        moves,
+        standbys::{
+            api::{copies, is_lost, known, propose, revival},
+            command::StandbyCommand,
+            endpoints,
+        },
+    },
+};
+use axum::{Json, extract::State};
+use bulkhead_api::{AccountMove, BeginFailover};
+use bulkhead_model::AccountId;
+use bulkhead_moves::Presence;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::FAIL_OVER, fail_over)
+}
+
+async fn fail_over(
+    State(cx): State<Context>,
+    Id(id): Id<AccountId>,
+    Body(wanted): Body<BeginFailover>,
+) -> Reply<AccountMove> {
+    cx.relies_on_routing().await?;
+    if let Some(revived) = revival::run(&cx, id, &wanted).await? {
+        return Ok(Json(revived));
+    }
+    let view = cx.directory.view().await?;
+    let (home, running) = (known(&view, id)?.cell, read::moves::running(&view, id)?);
+    let mut following: Vec<_> = read::moves::copies(&view, id)?
+        .into_iter()
+        .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
+        .map(|(cell, _)| cell)
+        .collect();
+    drop(view);
+    let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
+    if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
+        return moves::api::show(State(cx), Id(id)).await;
+    }
+    following.extend(switching.clone());
+    following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
+    // If the account's cell has just returned, the failover need not leave any writes behind.
+    let cells = read::cells(&cx.directory.local_view())?;
+    cx.watch.recheck(&cx.cells, &cells, |cell| following.contains(cell) || *cell == home && !wanted.force).await;
+    let (mut furthest, mut why) = (None, "no complete standby was found; see `bulkhead account standby`".to_owned());
+    for cell in following {
+        match moves::plan::status(&cx, &cell, id).await {
+            // A fenced account is what a cell's recovery has left of the time before a switchover.
+            Ok(status) if status.read_to.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
+                why = format!("cell {cell} has lost its copy");
+            }
+            Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
+            Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
+        }
+    }
+    let mut warning = None;
+    if let Some((_, to)) = furthest {
+        if wanted.force || is_lost(&cx, &home, id).await? {
+            warning = backups::compare(&cx, id, &home, &to, wanted.force).await?;
+            propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
+        } else if switching.is_none() {
+            moves::plan::begin(&cx, id, Some(to)).await?;
+        }
+    } else {
+        let copy = copies::choose(&cx, id, &wanted, why).await?;
+        if !wanted.force && !is_lost(&cx, &home, id).await? {
+            let why = format!(
+                "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
+                 {id}` to move the account back to cell {}",
+                copy.link.cell
+            );
+            return Err(copies::refused(id, why));
+        }
+        warning = backups::compare(&cx, id, &home, &copy.link.cell, wanted.force).await?;
+        copies::fail_over(&cx, &home, copy).await?;
+    }
+    let Json(shown) = moves::api::show(State(cx), Id(id)).await?;
+    Ok(Json(AccountMove { why: warning.or(shown.why), ..shown }))
+}

@@ -1,0 +1,48 @@
+//! The one way to serve a copy that may lack changes: a standby, a kept copy or a restored backup.
+
+use crate::{context::Context, directory::read};
+use bulkhead_model::{ClaimId, Epoch, api::cell::Activation, restrictions::Subject};
+use bulkhead_moves::{
+    Link,
+    call::{Failure, Status, Terms},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// It was recent, so its replication rules and webhooks continue unless they are known to be removed.
+    Copy,
+    Backup,
+}
+
+/// Serves the copy `began` at `epoch`. The cell applies the restrictions and pauses deletions in the same command.
+pub async fn activate(
+    cx: &Context,
+    link: &Link,
+    source: Source,
+    began: Epoch,
+    epoch: Epoch,
+    claims: ClaimId,
+) -> Result<Status, Failure> {
+    let Link { account, cell, .. } = link;
+    let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account));
+    let pauses_deliveries = source == Source::Backup;
+    let activation =
+        Activation { began, epoch, claims, restrictions: restrictions.map_err(transient)?, pauses_deliveries };
+    if cx.cells.activate(cell, *account, &activation).await.map_err(transient)? {
+        return link.status().await;
+    }
+
+    // The directory enforces its own restrictions even in an older cell, but only after the activation.
+    let is_of_directory = |subject: &Subject| match subject {
+        Subject::DisabledKey(key) | Subject::DeletedKey(key) => key.account().is_none(),
+        other => matches!(other, Subject::Suspension | Subject::Region(_)),
+    };
+    if !activation.restrictions.imposed().all(is_of_directory) {
+        return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
+    }
+    link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await
+}
+
+fn transient(error: impl ToString) -> Failure {
+    Failure::Transient(error.to_string())
+}

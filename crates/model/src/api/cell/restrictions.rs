@@ -1,0 +1,34 @@
+//! The calls that exchange [`Restrictions`] with a cell.
+
+use crate::{AccountId, ClaimId, Epoch, restrictions::Restrictions};
+use serde::{Deserialize, Serialize};
+
+/// Serves a copy that may lack changes, and applies the restrictions before the first request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activation {
+    /// The epoch at which the copy began.
+    pub began: Epoch,
+    pub epoch: Epoch,
+    /// The latest claim of a bucket name.
+    pub claims: ClaimId,
+    pub restrictions: Restrictions,
+    /// Whether replication and webhooks wait for a confirmation.
+    pub pauses_deliveries: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldRestrictions {
+    pub account: AccountId,
+    pub restrictions: Restrictions,
+}
+
+/// The first accounts of a cell that need the control plane or an operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingAccounts {
+    /// Those with restrictions that the directory may lack.
+    pub unreported: Vec<AccountId>,
+    /// Those with paused rules or withdrawn access that no operator has confirmed.
+    pub paused: Vec<AccountId>,
+    /// Those with versions whose replication has failed.
+    pub replication_failed: Vec<AccountId>,
+}

@@ -1,0 +1,64 @@
+"""Loses cells and directories, and brings their accounts back."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+from urllib.request import urlopen
+
+from support.fleet import DEADLINE_SECONDS, wait
+
+
+def back_up(fleet, account):
+    if not os.path.exists(fleet.backups):
+        fleet.backup_target()
+    fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+
+
+def write_off(fleet, cell):
+    fleet.nodes("kill", cell)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", cell, "--yes"))
+
+
+def snapshot(fleet):
+    path = os.path.join(fleet.dir, "directory.copy")
+    fleet.run("control-plane", "backup", path)
+    return path
+
+
+def recover_directory(fleet, *source):
+    fleet.lose_directory()
+    fleet.run("control-plane", "recover", *source, "--wait", DEADLINE_SECONDS)
+
+
+def health(fleet):
+    return fleet.run("health", "--json", check=False).stdout
+
+
+class PoweredOffCell:
+    """Machines that the provisioner cannot reach, so that their disks survive a write-off."""
+
+    def __init__(self, fleet, cell):
+        self.nodes = [json.loads(file.read_text()) for file in Path(fleet.data, "run").glob(f"{cell}-?.json")]
+        self.home = Path(fleet.data, "cells", cell)
+        fleet.nodes("kill", cell)
+        self.disks = shutil.copytree(self.home, Path(fleet.dir, "disks"), symlinks=True, copy_function=os.link)
+
+    @contextlib.contextmanager
+    def powered_on(self):
+        self.disks.rename(self.home)
+        with contextlib.ExitStack() as stack:
+            for node in self.nodes:
+                process = stack.enter_context(subprocess.Popen(node["argv"], stderr=subprocess.DEVNULL))
+                stack.callback(process.kill)
+            yield
+
+    def is_ready(self):
+        try:
+            for node in self.nodes:
+                urlopen(f"http://{node['addresses']['admin']}/readyz", timeout=DEADLINE_SECONDS).close()
+        except OSError:
+            return False
+        return True
