@@ -109,6 +109,8 @@ def test_older_backup_in_a_new_fleet_gets_the_restrictions_of_the_newest(fleet):
     back_up(fleet, account)
     before = moment()
     users.revoke()
+    # `--at` includes the whole second.
+    moment()
     back_up(fleet, account)
 
     other = fleet.another()

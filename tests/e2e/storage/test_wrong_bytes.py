@@ -52,14 +52,22 @@ def test_replication_reads_the_only_copy_of_a_pack_that_decrypts(fleet, account)
     for bucket in ("seed", "source", "destination"):
         account.bucket(bucket, versions=True)
         enable(account, bucket)
-    body = account.fill("seed", 1)["k0"]
-    for record in sorted(wait_for_copies(fleet, account, 3), key=str)[:2]:
-        record.corrupt(UNDETECTABLE)
-
     account.replicate("source", "destination")
-    for key in "abcdef":
-        account.s3.put_object(Bucket="source", Key=key, Body=body)
-        wait("the replica", lambda key=key: read(account.s3, "destination", key) == body)
+
+    # Each node has one pack with the right bytes, so whichever node sends must also read wrong ones.
+    blobs = set()
+    for node in range(3):
+        body = account.fill("seed", 1, prefix=f"{node}-")[f"{node}-0"]
+        copies = sorted(wait_for_copies(fleet, account, 3, blobs), key=lambda record: record.extent)
+        for record in copies[:node] + copies[node + 1 :]:
+            record.corrupt(UNDETECTABLE)
+
+        account.s3.put_object(Bucket="source", Key="k", Body=body)
+        wait("the replica", lambda body=body: read(account.s3, "destination", "k") == body)
+        blobs = {record.blob for record in records(fleet, account)}
+
+    logs = list(Path(fleet.data, "cells").glob("*/*/log"))
+    wait("the repair", lambda: any("replaced wrong bytes" in log.read_text() for log in logs))
 
 
 @one_cell
