@@ -6,7 +6,7 @@
 //! - An account with a standby is always relayed to a router ([`locality`]).
 //! - Other accounts are served only after a recent attempt to confirm their routes ([`checks`]). If no server replies,
 //!   the saved routes apply ([`known`]), so the cell works without routers and control plane.
-//! - The saved routes do not apply after a restart until they are [confirmed](confirmation).
+//! - The saved routes do not apply after a restart until they are confirmed.
 //!
 //! A failure of the endpoint never stops the node, which still serves the routers.
 

@@ -48,7 +48,7 @@ pub enum Reply {
 /// A node's view of the fleet's routing.
 pub struct Routes {
     pub known: watch::Sender<KnownRoutes>,
-    /// See [`super::confirmation`].
+    /// See `super::confirmation`.
     pub(super) is_confirmed: AtomicBool,
     /// The node started without any account of a fleet. It needs no confirmation, and gives none before it has one.
     is_new: bool,

@@ -98,7 +98,7 @@ pub const RUNNING_MOVES: &str = "moving/";
 pub const ENDED_MOVES: &str = "moved/";
 pub const COPIES: &str = "copy/";
 pub const DRAINS: &str = "drain/";
-/// Prefix of the keys of [`lost_standby`]. Since version 13.
+/// Prefix of the keys of `lost_standby`. Since version 13.
 pub const LOST_STANDBYS: &str = "lost-standby/";
 /// Prefixes of the keys of [`failover`] and [`unsent`].
 pub const FAILOVERS: &str = "failover/";
@@ -134,17 +134,17 @@ pub fn written_off_bucket(account: AccountId, bucket: &str) -> Vec<u8> {
     [&account.value().to_be_bytes(), bucket.as_bytes()].concat()
 }
 
-/// Key of [`super::record::gone::StoredRestrictions`] in [`META`]. `None` stands for the fleet.
+/// Key of `super::record::gone::StoredRestrictions` in `META`. `None` stands for the fleet.
 pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
     account.map_or_else(|| "restrictions".into(), |account| format!("restrictions/{account}").into())
 }
 
-/// Key of [`super::record::gone::ReservedName`] in [`META`].
+/// Key of `super::record::gone::ReservedName` in `META`.
 pub fn reserved_name(bucket: &str) -> Vec<u8> {
     format!("reserved-name/{bucket}").into()
 }
 
-/// Key in [`META`] that marks a standby whose cell was written off, until an operator replaces or removes it.
+/// Key in `META` that marks a standby whose cell was written off, until an operator replaces or removes it.
 pub fn lost_standby(account: AccountId, cell: &CellId) -> Vec<u8> {
     format!("{LOST_STANDBYS}{account}/{cell}").into()
 }

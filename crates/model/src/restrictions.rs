@@ -1,13 +1,13 @@
 //! The restrictions of an account or of the fleet. Data can go back in time, but restrictions cannot.
 //!
-//! The directory, the cells and the backup target each keep a copy, and [`Restrictions::merge`] combines them. A
+//! The directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines them. A
 //! missing entry says nothing, so it never lifts a restriction. All formats in this module are frozen.
 
 use crate::{AccessKeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The total size of the entries that can be [forgotten](Subject::Forgotten).
+/// The total size of the entries that can be forgotten.
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 /// The size that an entry counts for, apart from the text of a grant or denial.
 const ENTRY_BYTES: usize = 128;

@@ -19,7 +19,7 @@
 //! | `24` | [`RecoveryRecord`], if the cell was ever recovered |
 //! | `25` | [`KeptEpochs`], likewise |
 //! | `26`, account | [`UncheckedRecord`], during a recovery |
-//! | `27`, account | see [`super::restrictions`] |
+//! | `27`, account | see `super::restrictions` |
 
 use super::{Row, take_u64};
 use crate::{

@@ -2,9 +2,9 @@
 //!
 //! | family | key | value |
 //! |---|---|---|
-//! | `accounts` | `1c`, account, hash of the subject | [`StoredRestriction`] |
-//! | `accounts` | `1d`, account, hash of the item | [`Paused`] |
-//! | `accounts` | `1e`, account, hash of the item | [`Withdrawn`] |
+//! | `accounts` | `1c`, account, hash of the subject | `StoredRestriction` |
+//! | `accounts` | `1d`, account, hash of the item | `Paused` |
+//! | `accounts` | `1e`, account, hash of the item | `Withdrawn` |
 //! | `meta` | `27`, account | nothing: the directory may lack some restrictions |
 
 use super::{Row, accounts, meta, tags::AccountTag};
@@ -15,7 +15,7 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 pub const TAGS: [AccountTag; 3] = [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn];
-/// Prefix of the keys of [`unreported`].
+/// Prefix of the keys of `unreported`.
 pub const UNREPORTED: [u8; 1] = [0x27];
 
 pub fn entry(account: AccountId, subject: &Subject) -> Row<StoredRestriction> {

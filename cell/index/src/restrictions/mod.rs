@@ -1,4 +1,4 @@
-//! The cell's copy of an account's [`Restrictions`], and the configuration that awaits a confirmation.
+//! The cell's copy of an account's `Restrictions`, and the configuration that awaits a confirmation.
 //!
 //! The index records every withdrawal of access. When older rows come back, or newer restrictions arrive, it changes
 //! the rows to comply. Requests therefore read the restrictions only for sessions, which have no rows.

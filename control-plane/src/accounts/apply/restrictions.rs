@@ -1,4 +1,4 @@
-//! Keeps the directory's accounts, keys and tokens in agreement with its copies of [`Restrictions`].
+//! Keeps the directory's accounts, keys and tokens in agreement with its copies of `Restrictions`.
 
 use super::settings;
 use crate::{

@@ -1,4 +1,4 @@
-//! Makes the rows of an account comply with its [restrictions](crate::restrictions).
+//! Makes the rows of an account comply with its restrictions.
 
 mod rows;
 pub(super) mod track;
@@ -161,7 +161,7 @@ fn pause_deliveries(draft: &mut Draft<'_>, rows: &[ItemRow]) -> Result<(), Store
     Ok(())
 }
 
-/// [`track`] then lifts the restrictions, as it does when a tenant grants access again.
+/// `track` then lifts the restrictions, as it does when a tenant grants access again.
 fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, restores_access: bool) -> Decision<()> {
     let is_selected = |row: &ItemRow| {
         bucket.is_none_or(|name| row.family == keys::buckets::FAMILY && row.item.name == name.as_bytes())

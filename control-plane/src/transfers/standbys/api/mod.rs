@@ -1,4 +1,4 @@
-//! `/v1/standbys`: records standbys, which [`super::controller`] maintains, and reports on failovers.
+//! `/v1/standbys`: records standbys, which `super::controller` maintains, and reports on failovers.
 
 pub mod copies;
 pub(crate) mod revival;

@@ -1,4 +1,4 @@
-//! The calls that exchange [`Restrictions`] with a cell.
+//! The calls that exchange `Restrictions` with a cell.
 
 use crate::{AccountId, ClaimId, Epoch, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
