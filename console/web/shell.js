@@ -2,6 +2,7 @@
 
 import { queryApi } from "./lib/aws.js";
 import { config } from "./lib/config.js";
+import { controlPlane } from "./lib/control-plane.js";
 import { h } from "./lib/dom.js";
 import { session, signOut } from "./lib/session.js";
 import { iconButton } from "./ui/buttons.js";
@@ -85,12 +86,15 @@ function identity(area) {
 }
 
 async function revokeAndSignOut() {
-  try {
-    if (session("tenant")) await queryApi("sts", "RevokeSession", {}, { signal: AbortSignal.timeout(10_000) });
-  } catch (error) {
-    // A session that has already ended is forgotten by now.
-    if (session("tenant")) {
-      const text = `The session could not be revoked, so it stays valid until it expires. ${error}`;
+  const options = { signal: AbortSignal.timeout(10_000) };
+  const [tenant, operator] = await Promise.allSettled([
+    session("tenant") && queryApi("sts", "RevokeSession", {}, options),
+    session("operator") && controlPlane("POST", "/v1/sessions/sign-out", options),
+  ]);
+  // A session that had already ended is forgotten by now.
+  for (const result of [session("tenant") && tenant, session("operator") && operator]) {
+    if (result?.status === "rejected") {
+      const text = `The session could not be revoked, so it stays valid until it expires. ${result.reason}`;
       formDialog({ title: "Sign out", submit: "Sign out anyway", onSubmit: async () => signOut() }, h("p", {}, text));
       return;
     }

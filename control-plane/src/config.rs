@@ -11,7 +11,7 @@ use crate::{
     },
     http::sessions::sso::SsoConfig,
     limits::{
-        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
+        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS, RESTORE_DAYS_MAX,
         sessions::{SESSION_MINUTES, SESSION_MINUTES_MAX},
     },
     provision::Provision,
@@ -72,7 +72,7 @@ pub struct Config {
     #[serde(default)]
     pub workers: WorkersConfig,
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the same value on all nodes.
-    #[serde(default)]
+    #[serde(default = "restore_days")]
     pub restore_days: u64,
     /// Seconds between probes of each cell through two routers' `s3` ports. The maximum is 30, and 0 disables probes.
     #[serde(default = "probe_seconds")]
@@ -175,6 +175,10 @@ impl Config {
         }
         Ok(())
     }
+}
+
+fn restore_days() -> u64 {
+    RESTORE_DAYS
 }
 
 fn probe_seconds() -> u64 {
@@ -459,7 +463,7 @@ mod tests {
             include_str!("../../terraform/modules/control-plane/stamping.toml.tftpl"),
         ] {
             let tls = include_str!("../../terraform/modules/machine/tls.toml");
-            // The module writes the first line if `restore_days` is set.
+            // The module writes the first line.
             let mut text = ["restore_days = 7\n", common, provision, tls].concat();
             text = text.replace("${states.bucket}", "states").replace("${states.prefix}", "cells");
             text = text.replace("${headroom.floor_percent}", "50").replace("${headroom.cells_max}", "8");

@@ -37,7 +37,7 @@ use crate::{
         backups::controller::{Backups, damage::RepairObjects},
         moves::controller::Movers,
         replication,
-        standbys::controller::workers::Standbys,
+        standbys::controller::{transfer, workers::Standbys, written_off::RescueWrittenOff},
     },
     workers::controller::TrackWorkers,
 };
@@ -326,7 +326,7 @@ fn start_jobs(
     cx.control(RollOutSettings(cx.clone()));
     cx.control(Roller::new(cx.clone()));
     cx.control(TrackWorkers::new(cx.clone()));
-    cx.control_pool(Movers::new(Arc::clone(&inspections)));
+    cx.control_pool(Movers::new(Arc::clone(&inspections), transfer::all));
     cx.control_pool(Standbys::new(inspections));
     cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
@@ -334,6 +334,7 @@ fn start_jobs(
     cx.control_cells(TellCells::new(cx.clone()));
     cx.control_cells(CollectRestrictions::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
+    cx.control_cells(RescueWrittenOff(cx.clone()));
     cx.control(FinishCellRecoveries(cx.clone()));
     if probe_seconds > 0 {
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));

@@ -126,7 +126,6 @@ run "it_is_set_up_for_stamping" {
     source = "./modules/control-plane"
   }
   variables {
-    restore_days = 7
     stamping = {
       loadtest_sha256 = "4444444444444444444444444444444444444444444444444444444444444444"
       archive_sha256  = "5555555555555555555555555555555555555555555555555555555555555555"

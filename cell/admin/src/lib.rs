@@ -203,6 +203,8 @@ pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
         .route("/admin/v1/drill/ballast", put(faults::ballast))
         .route("/admin/v1/claims/settle", post(cell::settle_claim))
         .route("/admin/v1/destinations/check", post(destinations::check))
+        .route("/admin/v1/accounts/{account}/resend", post(destinations::resend))
+        .route("/admin/v1/accounts/{account}/principals", post(users::principal_ids))
         .route("/admin/v1/members", post(members::add))
         .route("/admin/v1/scrub", post(members::scrub))
         .route("/admin/v1/voters", put(members::set_voters))

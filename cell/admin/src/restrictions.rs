@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     command::Command,
     format::V15,
     keys::{self, accounts, tags::AccountTag},
-    restrictions::{self, RestrictCommand, accounts_with},
+    restrictions::{self, Item, RestrictCommand, accounts_with},
     view::IndexView,
 };
 use bulkhead_cell_limits::{PENDING_ACCOUNTS_MAX, RESTRICTIONS_BODY_BYTES_MAX, RESTRICTIONS_PAGE_BYTES};
@@ -88,13 +88,16 @@ pub(super) fn pending(view: &IndexView, turn: usize) -> Result<PendingAccounts, 
     unreported.truncate(PENDING_ACCOUNTS_MAX);
 
     let mut paused = Vec::new();
+    let mut unsent = Vec::new();
     for account in all_with(accounts::FAMILY, AccountTag::Paused as u8)? {
-        if paused.len() < PENDING_ACCOUNTS_MAX && !view.is_withheld(account)? {
-            paused.push(account);
+        if paused.len() + unsent.len() < PENDING_ACCOUNTS_MAX && !view.is_withheld(account)? {
+            let items = restrictions::paused(view.reader(), account)?;
+            unsent.extend(items.iter().any(Item::is_unsent).then_some(account));
+            paused.extend((!items.iter().all(Item::is_unsent)).then_some(account));
         }
     }
 
     let failed = all_queues(view)?.into_iter().filter(|queue| queue.has_failed).map(|queue| queue.account);
     let replication_failed = BTreeSet::from_iter(failed).into_iter().take(PENDING_ACCOUNTS_MAX).collect();
-    Ok(PendingAccounts { unreported, paused, replication_failed })
+    Ok(PendingAccounts { unreported, paused, replication_failed, unsent, error: None })
 }

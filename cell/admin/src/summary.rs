@@ -4,7 +4,7 @@ use super::{Admin, cell, error::AdminError, fleet, jobs, load, storage};
 use axum::{Json, Router, extract::State, middleware::from_fn_with_state, routing::get};
 use bulkhead_cell_limits::PEER_SUMMARY_TIMEOUT;
 use bulkhead_model::api::{
-    cell::{CellSummary, NodeSummary, SUMMARY_PATH},
+    cell::{CellSummary, NodeSummary, PendingAccounts, SUMMARY_PATH},
     endpoint::EndpointStatus,
 };
 use bulkhead_service::{
@@ -77,7 +77,11 @@ async fn of_node(State(sources): State<Arc<Summaries>>) -> Result<Json<NodeSumma
     let turn = admin.env.clock.wall().0 as usize;
     let pending = admin.env.tasks.blocking(move || crate::restrictions::pending(&view, turn)).await;
     // A node with a damaged index must still report that.
-    let pending = pending.ok().and_then(Result::ok).unwrap_or_default();
+    let failed = |error: String| PendingAccounts { error: Some(error), ..PendingAccounts::default() };
+    let pending = match pending {
+        Ok(read) => read.unwrap_or_else(|error| failed(error.to_string())),
+        Err(error) => failed(error.to_string()),
+    };
     Ok(Json(NodeSummary {
         status,
         load,

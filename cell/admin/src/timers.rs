@@ -32,17 +32,20 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
 pub(super) async fn confirm(
     State(admin): State<Admin>,
     Path(given): Path<String>,
-    Json(ConfirmRules { bucket, restore_access }): Json<ConfirmRules>,
+    Json(ConfirmRules { bucket, restore_access, object_access }): Json<ConfirmRules>,
 ) -> Result<Json<Timers>, AdminError> {
     let (account, view) = served(&admin, &given).await?;
     admin.needs_format(V14)?;
     if let Some(name) = &bucket
-        && view.bucket(name)?.is_none_or(|bucket| bucket.owner != account)
+        && keys::buckets::by_name(name).get(view.reader())?.is_none_or(|bucket| bucket.owner != account)
     {
         return Err(AdminError::Missing(format!("account {account} has no bucket {name:?}")));
     }
     drop(view);
-    let command = if admin.index.replica().version() < V15 {
+    let command = if object_access {
+        admin.needs_format(V15)?;
+        Command::Restrict(account, RestrictCommand::ResumeObjectAccess { bucket })
+    } else if admin.index.replica().version() < V15 {
         Command::Rewind(RewindCommand::ConfirmRules { account, bucket })
     } else {
         Command::Restrict(account, RestrictCommand::Confirm { bucket, restores_access: restore_access })
@@ -70,6 +73,10 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     let withdrawn = restrictions::withdrawn(view.reader(), account)?;
     timers.paused_deliveries = paused.iter().filter(|item| item.is_delivery()).map(describe).collect();
     timers.withdrawn_access = withdrawn.iter().map(|withdrawn| describe(&withdrawn.item)).collect();
+    timers.paused_key_deletions =
+        paused.iter().filter(|item| item.kind == ItemKind::KeyDeletion).map(describe).collect();
+    timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
+    timers.paused_object_access.sort();
     timers.paused_deliveries.sort();
     timers.withdrawn_access.sort();
     Ok(timers)
@@ -78,9 +85,14 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
 fn describe(item: &Item) -> String {
     let name = String::from_utf8_lossy(&item.name);
     let kind = match item.kind {
-        ItemKind::KmsKey => return format!("KMS key {}", NamedKeyId(item.name[..].try_into().unwrap_or_default())),
+        ItemKind::KmsKey | ItemKind::KeyDeletion => {
+            return format!("KMS key {}", NamedKeyId(item.name[..].try_into().unwrap_or_default()));
+        }
         ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
         ItemKind::AccessKey => "access key",
+        ItemKind::ObjectAcls => "ACLs of the objects in bucket",
+        ItemKind::ObjectTags => "tags of the objects in bucket",
+        ItemKind::Notifications => "notifications of bucket",
         ItemKind::Policy => "policy",
         ItemKind::Group => "group",
         ItemKind::User => "user",

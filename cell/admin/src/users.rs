@@ -12,15 +12,16 @@ use axum::{
 };
 use bulkhead_cell_index::identity::{Identity, IdentityKind};
 use bulkhead_cell_ops::{
-    Caller, Requester,
+    Caller, OpError, Requester,
     identities::{Edit, change as change_identities},
+    principals,
 };
 use bulkhead_model::{
     AccountId,
     api::cell::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged},
 };
 use bulkhead_replica::StoreError;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// `GET /admin/v1/accounts/{account}/users`: in the order of their names.
 pub(super) async fn list(
@@ -84,6 +85,19 @@ pub(super) async fn change(
 fn shown(account: AccountId, user: Identity) -> User {
     let arn = format!("arn:aws:iam::{account}:user{}{}", user.path, user.name);
     User { arn, name: user.name, created_at: user.created, groups: user.groups, keys: Vec::new() }
+}
+
+/// The unique ids of those ARNs that exist, for a policy in another cell.
+pub(super) async fn principal_ids(
+    State(admin): State<Admin>,
+    Path(account): Path<AccountId>,
+    Json(arns): Json<Vec<String>>,
+) -> Result<Json<BTreeMap<String, String>>, AdminError> {
+    let view = admin.index.read(admin.deadline()).await?;
+    if view.account(account)?.is_none() {
+        return Err(OpError::NotExecuted(format!("account {account} is not in this cell")).into());
+    }
+    Ok(Json(principals::ids_of(&view, account, arns)?))
 }
 
 #[cfg(test)]

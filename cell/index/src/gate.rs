@@ -9,7 +9,7 @@ use bulkhead_moves::Presence;
 use bulkhead_replica::{Reader, StoreError};
 use std::sync::Arc;
 
-/// What a node knows of the fleet's routing.
+/// A node's view of the fleet's routing.
 pub trait Routing: Send + Sync {
     /// False from the node's start until it has checked the routes of its accounts.
     fn is_confirmed(&self) -> bool;

@@ -161,4 +161,6 @@ pub enum IdentityChange {
     },
     /// Needs format 15.
     RevokeSession(AccessKeyId),
+    /// Also revokes the share links that the session has created.
+    RevokeSessionAndLinks(AccessKeyId),
 }

@@ -39,6 +39,7 @@ pub mod record;
 pub mod recovery;
 pub mod relocation;
 pub mod replication;
+pub mod resend;
 pub mod residence;
 pub mod restrictions;
 pub mod rewind;

@@ -176,6 +176,14 @@ pub enum MoveCommand {
         account: AccountId,
         began: Epoch,
     },
+    // From here on: format 15.
+    /// Makes a standby that has this step continue at entry `served_from` of the feed in the account's new cell.
+    ChangeSource {
+        account: AccountId,
+        step: u64,
+        follower: String,
+        served_from: u64,
+    },
 }
 
 /// The region in the ARNs of an account's named keys, which policies and buckets have stored. Only an account that may leave its region has this row.

@@ -36,7 +36,10 @@ pub struct Served {
 
 /// Requests that are not reported yet. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct TrafficNotes(Arc<Mutex<Notes>>);
+pub struct TrafficNotes {
+    notes: Arc<Mutex<Notes>>,
+    reports: Arc<tokio::sync::Mutex<Reports>>,
+}
 
 #[derive(Debug, Default)]
 struct Notes {
@@ -56,7 +59,7 @@ struct OfHour {
 impl TrafficNotes {
     /// Notes a request to a bucket, or of an account that names none.
     pub fn note(&self, hour: Hour, bucket: Option<&str>, account: Option<AccountId>, served: Served) {
-        let mut notes = self.0.lock();
+        let mut notes = self.notes.lock();
         if notes.hour != Some(hour) {
             notes.turn(hour);
         }
@@ -78,8 +81,20 @@ impl TrafficNotes {
         }
     }
 
+    /// Reports the noted requests. A report that is not confirmed is sent again by the next call. Cancel-safe.
+    ///
+    /// # Errors
+    /// When a report is not confirmed.
+    pub async fn report(&self, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
+        self.reports.lock().await.send(self, index, env).await
+    }
+
+    pub async fn unconfirmed_reports(&self) -> usize {
+        self.reports.lock().await.0.len()
+    }
+
     fn take(&self) -> Vec<(Hour, OfHour)> {
-        let mut notes = self.0.lock();
+        let mut notes = self.notes.lock();
         let hour = notes.hour.unwrap_or(Hour(0));
         notes.turn(hour);
         std::mem::take(&mut notes.before)
@@ -112,14 +127,10 @@ impl MeteredTraffic {
 
 /// Reports that the index has not confirmed.
 #[derive(Debug, Default)]
-pub struct Reports(VecDeque<(RequestId, Command)>);
+struct Reports(VecDeque<(RequestId, Command)>);
 
 impl Reports {
-    /// Takes over what is noted, and reports it. What is not confirmed is reported again with the next call.
-    ///
-    /// # Errors
-    /// When a report is not confirmed.
-    pub async fn send(&mut self, notes: &TrafficNotes, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
+    async fn send(&mut self, notes: &TrafficNotes, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
         for (hour, noted) in notes.take() {
             let rows = resolve(&index.local(), noted);
             let rows: Vec<_> = rows.map_err(|error| SubmitError::NotExecuted(error.to_string()))?.into_iter().collect();
@@ -142,14 +153,6 @@ impl Reports {
             self.0.pop_front();
         }
         Ok(())
-    }
-
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 

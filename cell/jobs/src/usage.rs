@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
     index::IndexHandle,
     keys,
     metering::{Hour, MeterCommand, VersionsCounted},
-    traffic::{Reports, TrafficNotes},
+    traffic::TrafficNotes,
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 pub struct KeepUsage {
     notes: TrafficNotes,
-    reports: Reports,
+    unconfirmed_reports: usize,
     /// When old hours were last looked for.
     expired: Option<Instant>,
     index: IndexHandle,
@@ -29,7 +29,7 @@ pub struct KeepUsage {
 
 impl KeepUsage {
     pub fn new(notes: TrafficNotes, index: IndexHandle, env: Env) -> Self {
-        Self { notes, reports: Reports::default(), expired: None, index, env }
+        Self { notes, unconfirmed_reports: 0, expired: None, index, env }
     }
 
     async fn run(&self, command: MeterCommand) -> Result<Done, IndexError> {
@@ -77,11 +77,13 @@ impl Job for KeepUsage {
                 self.expired = Some(now);
             }
         }
-        self.reports.send(&self.notes, &self.index, &self.env).await?;
+        let reported = self.notes.report(&self.index, &self.env).await;
+        self.unconfirmed_reports = self.notes.unconfirmed_reports().await;
+        reported?;
         Ok(pause)
     }
 
     fn progress(&self) -> Progress {
-        [("reports_waiting", self.reports.len() as u64)].into()
+        [("reports_waiting", self.unconfirmed_reports as u64)].into()
     }
 }

@@ -92,3 +92,10 @@ pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 pub const LARGEST_MAX: usize = 8;
 
 const _: () = assert!(CHUNK_BYTES_MAX as usize + (1 << 20) <= bulkhead_moves::limits::MESSAGE_BYTES_MAX);
+
+/// The periods in the summary of an account's deliveries to one replication destination.
+pub const DELIVERY_PERIODS_MAX: usize = 64;
+/// The versions that one call examines for lost replicas. With their keys, they must fit into a command.
+pub const RESEND_VERSIONS_PER_CALL: usize = 500;
+/// More than the clocks of a source and its destination differ.
+pub const RESEND_CLOCK_MARGIN: Duration = Duration::from_secs(60);

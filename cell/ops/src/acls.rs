@@ -7,6 +7,7 @@ use bulkhead_cell_index::{
     access::{BucketAccess, Grants, Ownership, Permission},
     history::Found,
     record::Bucket,
+    restrictions::{ItemKind, is_paused_in},
     view::IndexView,
 };
 use bulkhead_replica::Reader;
@@ -52,6 +53,7 @@ pub(super) fn allow<R: Reader>(
     let grants = match (of, on.key) {
         (Of::Bucket, _) => access.grants.clone(),
         (Of::Object, Some(key)) => match view.version(bucket, key, on.version)?.and_then(Found::object) {
+            Some(_) if is_paused_in(view.reader(), bucket.id, ItemKind::ObjectAcls)? => Grants::new(),
             Some(object) => object.marks.acl,
             // Callers who may list the bucket may learn that it has no such object.
             None if permission == Permission::Read => access.grants.clone(),

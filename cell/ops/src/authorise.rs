@@ -14,6 +14,7 @@ use bulkhead_cell_index::{
     encryption::{Encryption, KeyKind, Stated},
     history::Found,
     record::{Bucket, UploadId},
+    restrictions::{ItemKind, is_paused_in},
     version::{Marks, Tags, VersionName},
     view::IndexView,
 };
@@ -449,6 +450,7 @@ fn denied(why: Option<Denial>) -> OpError {
 fn object_tags<R: Reader>(view: &IndexView<R>, bucket: &Bucket, on: Resource<'_>) -> Result<Option<Tags>, OpError> {
     let Some(key) = on.key else { return Ok(Some(Tags::new())) };
     Ok(match (view.version(bucket, key, on.version)?.and_then(Found::object), view.past(bucket.id)) {
+        (Some(_), _) if is_paused_in(view.reader(), bucket.id, ItemKind::ObjectTags)? => None,
         (Some(then), Some(past)) => past.latest_tags(view.reader(), bucket, key, &then)?,
         (Some(object), None) => Some(object.marks.tags),
         (None, _) => Some(Tags::new()),

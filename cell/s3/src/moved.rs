@@ -15,8 +15,9 @@ use http::header;
 impl S3Api {
     /// Before anything else: refuses an upload that the router cannot send again, while its body is still with the client.
     pub(super) async fn before_body(&self, cx: &mut Context) -> Result<(), Error> {
-        let Some(route) = cx.routed.filter(|_| cx.head.headers.contains_key(header::EXPECT)) else { return Ok(()) };
+        // A copy must not authenticate a request, because its activation may revoke the credentials.
         self.check_route(cx).await?;
+        let Some(route) = cx.routed.filter(|_| cx.head.headers.contains_key(header::EXPECT)) else { return Ok(()) };
         let via = if cx.head.headers.contains_key(headers::VIA_ENDPOINT) { Via::Endpoint } else { Via::Router };
         cx.streamed = self.cell.streamed.begin(route, via, cx.started);
         // `Moved` also says that no earlier try was executed, and only the index knows that.

@@ -1,4 +1,4 @@
-//! Confirms a node's saved routes after a restart, if neither a router nor the control plane does.
+//! Confirms a node's saved routes after a restart, if neither the control plane nor an up-to-date router does.
 //!
 //! Accounts may have failed over while the whole cell was down. A node that has kept running shows that it was not, and
 //! otherwise only an operator can tell.
@@ -61,7 +61,7 @@ impl Confirmation {
             if warn_at.take_if(|at| *at <= clock.now()).is_some() {
                 tracing::warn!(
                     file = %self.override_file.display(),
-                    "waiting for a router or the control plane to confirm this cell's accounts; if none of them has \
+                    "waiting for the control plane to confirm this cell's accounts; if none of them has \
                      failed over or been restored elsewhere, create this file to serve them"
                 );
             }

@@ -89,8 +89,7 @@ impl Locality for LocalAccounts {
         let is_confirmed = match check.reply {
             Reply::Current => true,
             Reply::Stale | Reply::None if self.routes.known.borrow().is_incomplete => false,
-            Reply::Stale => true,
-            Reply::None => self.routes.is_confirmed(),
+            Reply::Stale | Reply::None => self.routes.is_confirmed(),
         };
         (is_confirmed && !self.routes.is_revoked(account, epoch)).then_some(epoch)
     }

@@ -273,7 +273,7 @@ impl Routes {
             known.is_incomplete &= !(checks_all && worst == Reply::Current);
         })
         .await;
-        self.is_confirmed.fetch_or(checks_all && worst != Reply::None, Relaxed);
+        self.is_confirmed.fetch_or(checks_all && worst == Reply::Current, Relaxed);
         Ok(worst)
     }
 }

@@ -140,6 +140,9 @@ pub enum Command {
     WriteOff {
         /// Name of the cell.
         cell: CellId,
+        /// Give up the data of a cell that was written off earlier, and whose nodes have returned.
+        #[arg(long)]
+        discard_writes: bool,
         #[command(flatten)]
         name: TypedName,
         #[command(flatten)]
@@ -232,7 +235,10 @@ impl Command {
             }
             Self::Teardown { cell, yes, wait } => removed(api, &cell, cells::TEAR_DOWN, yes, wait).await,
             Self::Retire { cell, yes, wait } => removed(api, &cell, cells::RETIRE, yes, wait).await,
-            Self::WriteOff { cell, name, wait } => write_off::begin(api, &cell, name, wait).await,
+            Self::WriteOff { cell, name, discard_writes: true, .. } => {
+                write_off::discard_writes(api, &cell, name).await
+            }
+            Self::WriteOff { cell, name, wait, .. } => write_off::begin(api, &cell, name, wait).await,
             Self::Recover { cell, accept_incomplete, name, wait } => {
                 cell_recovery::run(api, &cell, &accept_incomplete, name, wait).await
             }

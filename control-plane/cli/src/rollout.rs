@@ -263,7 +263,10 @@ fn described(rollout: &BuildRollout) -> String {
         lines.push(("waves left", rollout.waves.iter().map(ToString::to_string).collect::<Vec<_>>().join(", then ")));
     }
     lines.extend(rollout.is_under_way().then(|| ("current step", rollout.progress.clone())));
-    lines.push(("history", format!("bulkhead operation show {}", rollout.operation)));
+    // A rollout that was recovered from the cells has no history.
+    if rollout.operation > 0 {
+        lines.push(("history", format!("bulkhead operation show {}", rollout.operation)));
+    }
     facts(&lines)
 }
 

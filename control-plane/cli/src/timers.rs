@@ -28,6 +28,9 @@ pub struct Command {
     /// Also grant the listed access again, for example if an attacker had withdrawn it.
     #[arg(long, requires = "confirm", conflicts_with_all = ["cell", "region"])]
     restore_access: bool,
+    /// Instead, let the listed ACLs and tags of objects grant access again.
+    #[arg(long, requires = "confirm", conflicts_with = "restore_access")]
+    object_access: bool,
     /// Resume only the rules of this bucket.
     #[arg(long, requires = "confirm", conflicts_with_all = ["cell", "region"])]
     bucket: Option<String>,
@@ -48,16 +51,22 @@ struct Listed {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let accounts = self.accounts.find(api).await?;
-        if self.confirm && self.yes.asks() {
+        if self.object_access {
+            self.yes.ask("This lets the ACLs and tags of objects grant access again, even if they are outdated.")?;
+        } else if self.confirm && self.yes.asks() {
             let scope = self.bucket.as_ref().map(|bucket| format!(" of bucket {bucket}")).unwrap_or_default();
             let all = request(api, accounts.clone(), None).await;
             let listed = described(api, &all).await;
             let access = if self.restore_access { " It also grants the withdrawn access again." } else { "" };
             self.yes.ask(&format!(
-                "{listed}This resumes the paused rules{scope}, which will delete expired objects and send data.{access}"
+                "{listed}This resumes the paused rules{scope}, which will delete expired objects and keys, and send data.{access}"
             ))?;
         }
-        let confirm = self.confirm.then_some(ConfirmRules { bucket: self.bucket, restore_access: self.restore_access });
+        let confirm = self.confirm.then_some(ConfirmRules {
+            bucket: self.bucket,
+            restore_access: self.restore_access,
+            object_access: self.object_access,
+        });
         let all = request(api, accounts, confirm.as_ref()).await;
         let has_failed = all.iter().any(|one| one.error.is_some());
         let mut shown = described(api, &all).await;
@@ -65,7 +74,14 @@ impl Command {
             shown.push_str("Nothing is paused, and no KMS key is pending deletion.\n");
         }
         if self.confirm && !has_failed {
-            shown.insert_str(0, "Resumed the paused rules.\n");
+            shown.insert_str(
+                0,
+                if self.object_access {
+                    "Resumed access through ACLs and tags.\n"
+                } else {
+                    "Resumed the paused rules.\n"
+                },
+            );
         }
         Ok(Output::new(shown, &all).ending_with(has_failed.into()))
     }
@@ -113,7 +129,13 @@ fn text(all: &[Listed], names: &Names) -> String {
     let (mut rules, mut keys, mut errors) = (Vec::new(), Vec::new(), String::new());
     for Listed { account_id, timers, error } in all {
         let id = || names.of(*account_id);
-        rules.extend(timers.paused_rules.iter().map(|paused| [id(), paused.bucket.clone(), rule_ids(paused)]));
+        rules.extend(
+            timers
+                .paused_rules
+                .iter()
+                .filter(|paused| !is_unsent(paused))
+                .map(|paused| [id(), paused.bucket.clone(), rule_ids(paused)]),
+        );
         keys.extend(timers.key_deletions.iter().map(|deletion| [id(), deletion.key.clone(), time(deletion.at)]));
         errors
             .extend(error.iter().map(|why| format!("The request for the timers of account {} failed: {why}\n", id())));
@@ -127,13 +149,28 @@ fn text(all: &[Listed], names: &Names) -> String {
         text.push_str(&table(["account", "bucket", "rules"], rules, ""));
         text.push_str(&format!("To resume them, run `{confirm}`.\n"));
     }
+    for one in all {
+        for PausedRules { bucket, .. } in one.timers.paused_rules.iter().filter(|paused| is_unsent(paused)) {
+            text.push_str(&format!(
+                "Account {0} has unsent writes; see `bulkhead account unsent {0}`. To delete them 30 days after they \
+                 were saved, run `bulkhead account timers {0} --confirm --bucket {bucket}`.\n",
+                one.account_id
+            ));
+        }
+    }
     if let Some(table) = resources(all, names, |timers| &timers.paused_deliveries) {
         text.push_str(&format!("These deliveries are paused:\n{table}To resume them, run `{confirm}`.\n"));
     }
     if let Some(table) = resources(all, names, |timers| &timers.withdrawn_access) {
         text.push_str(&format!(
             "These resources came back without the access that had been withdrawn from them:\n{table}\
-             To accept this, run `{confirm}`. To grant that access again, add --restore-access.\n"
+             `{confirm}` ends the warning in `health`. To grant that access again, add --restore-access.\n"
+        ));
+    }
+    if let Some(table) = resources(all, names, |timers| &timers.paused_object_access) {
+        text.push_str(&format!(
+            "These grant no access, because the tenant's latest changes to some of them were undone:\n{table}\
+             Once the tenant has repeated the changes, run `{confirm} --object-access`.\n"
         ));
     }
     if !keys.is_empty() {
@@ -141,6 +178,12 @@ fn text(all: &[Listed], names: &Names) -> String {
             "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",
         );
         text.push_str(&table(["account", "key", "destroyed after"], keys, ""));
+    }
+    if let Some(table) = resources(all, names, |timers| &timers.paused_key_deletions) {
+        text.push_str(&format!(
+            "These deletions are paused because the tenant may have cancelled them since:\n{table}\
+             To resume them, run `{confirm}`.\n"
+        ));
     }
     text + &errors
 }
@@ -151,6 +194,10 @@ fn resources(all: &[Listed], names: &Names, list: fn(&Timers) -> &Vec<String>) -
         rows.extend(list(&one.timers).iter().map(|name| [names.of(one.account_id), name.escape_debug().to_string()]));
     }
     (!rows.is_empty()).then(|| table(["account", "resource"], rows, ""))
+}
+
+fn is_unsent(paused: &PausedRules) -> bool {
+    paused.bucket.starts_with(".unsent-")
 }
 
 fn rule_ids(PausedRules { count, rules, .. }: &PausedRules) -> String {

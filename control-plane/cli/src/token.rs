@@ -33,7 +33,7 @@ pub enum Command {
     /// The token stops working immediately. To revoke the initial token, `admin`, use another token with the admin role.
     #[command(after_help = "Example: bulkhead token revoke ci")]
     Revoke {
-        /// Name of the token.
+        /// Name of the token. With `sso:NAME`, as in the audit log, ends the sessions of that person instead.
         name: String,
         #[command(flatten)]
         yes: Yes,
@@ -63,9 +63,10 @@ impl Command {
                 Ok(Output::new(table(["name", "role", "created"], tokens.iter().map(row), hint), &tokens))
             }
             Self::Revoke { name, yes } => {
-                yes.ask(&format!("This permanently revokes token {name}."))?;
+                let what = if name.starts_with("sso:") { "any sessions of" } else { "token" };
+                yes.ask(&format!("This permanently revokes {what} {name}."))?;
                 api.call(access::REVOKE_TOKEN.of(&name)).await?;
-                Ok(Output::done(format!("Revoked token {name}.")))
+                Ok(Output::done(format!("Revoked {what} {name}.")))
             }
         }
     }

@@ -14,7 +14,16 @@ use bulkhead_model::{
 };
 
 const ISOLATED_CELL: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, their \
-    endpoints keep accepting writes, and those writes will be lost.\n";
+    endpoints keep accepting writes, which are saved only if the cell is reconnected.\n";
+
+pub async fn discard_writes(api: &Connection, cell: &CellId, name: TypedName) -> Result<Output, CliError> {
+    name.demand(
+        &format!("This gives up all data that only cell {cell} has, including locked versions.\n"),
+        cell.as_str(),
+    )?;
+    api.call(recovery::DISCARD_WRITES.of(&cell)).await?;
+    Ok(Output::done(format!("Gave up the data of cell {cell}.")))
+}
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
 pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {

@@ -11,6 +11,7 @@ use bulkhead_model::{
         control_plane::{Quota, Reservation},
     },
 };
+use std::collections::BTreeMap;
 
 pub const CREATE: Endpoint<CreateAccount, CreatedAccount> =
     Endpoint::post("/v1/accounts", "Create an account and its first access key. The secret is shown only once.")
@@ -79,3 +80,7 @@ pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
         .status(201);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
     Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
+pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> =
+    Endpoint::ask("/v1/accounts/{account}/principals", "Get the unique ids of users and roles by their ARNs.")
+        .admin()
+        .machines();

@@ -452,7 +452,10 @@ impl Cells {
 
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
-        let nodes = record.map(|record| record.nodes).unwrap_or_default();
+        let mut nodes = record.map(|record| record.nodes).unwrap_or_default();
+        if nodes.is_empty() {
+            nodes = self.returned_nodes(cell)?.unwrap_or_default();
+        }
         Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
     }
 

@@ -1,7 +1,8 @@
 //! Calls for moving accounts.
 
 use super::{CellError, Cells};
-use crate::directory::rules::cell;
+use crate::directory::{DirectoryError, read, record::gone::Rescue, rules::cell};
+use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
 use bulkhead_moves::Link;
 use http::{Method, StatusCode};
@@ -21,6 +22,18 @@ impl Cells {
     pub async fn link(&self, id: &CellId, account: AccountId) -> Result<Option<Link>, CellError> {
         let Some(nodes) = self.addresses(id)? else { return Ok(None) };
         Ok(Some(Link::new(id.clone(), account, self.client(id).await?, &nodes)))
+    }
+
+    /// The nodes of a written-off cell, while its writes are being saved.
+    pub fn returned_nodes(&self, id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
+        let known = read::written_off_cell(&self.directory.local_view(), id)?;
+        Ok(known.filter(|known| matches!(known.rescue, Rescue::Running(_))).map(|known| known.nodes))
+    }
+
+    /// The admin APIs of a cell that is in service or has returned.
+    pub(super) fn transfer_addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+        let returned = self.returned_nodes(id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
+        Ok(self.addresses(id)?.or(returned))
     }
 
     /// The messages that wait in an account's queues. `None` if the account uses no queues, the cell lacks it, or the cell is written off.

@@ -2,6 +2,7 @@
 
 use super::{CellError, Cells, first_success, restrictions::if_supported};
 use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
+use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccountId, CellId,
     api::cell::{HeldConfiguration, HeldCopy},
@@ -42,6 +43,21 @@ impl Cells {
         let path = format!("/admin/v1/holdings/copies{after}");
         let page: Vec<HeldCopy> = if_supported(self.on_any_node(cell, Method::GET, &path, None::<&()>).await)?;
         Ok(page.into_iter().find(|copy| copy.account.account == account).and_then(|copy| copy.follows))
+    }
+
+    /// Whether no process responds at a node's admin address.
+    pub async fn is_silent(&self, node: &CellNode) -> bool {
+        let client = self.s3_client();
+        let asked = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
+        match asked {
+            Ok(()) | Err(ClientError::Refused { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
+            Err(
+                ClientError::Unusable(_)
+                | ClientError::Unreachable(_)
+                | ClientError::Lost(_)
+                | ClientError::TimedOut(_),
+            ) => true,
+        }
     }
 
     pub async fn held_configuration(&self, cell: &CellId) -> Result<HeldConfiguration, CellError> {

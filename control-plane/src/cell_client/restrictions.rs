@@ -3,7 +3,7 @@
 use super::{CellError, Cells};
 use bulkhead_model::{
     AccountId, CellId,
-    api::cell::{Activation, HeldRestrictions},
+    api::cell::{Activation, HeldRestrictions, ResendReplicas},
     restrictions::Restrictions,
 };
 use http::{Method, StatusCode};
@@ -24,6 +24,16 @@ impl Cells {
         restrictions: &Restrictions,
     ) -> Result<(), CellError> {
         if_supported(self.of_account(cell, account, (Method::POST, "restrictions"), Some(restrictions)).await)
+    }
+
+    /// Returns the position of the next page.
+    pub async fn resend(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        wanted: &ResendReplicas,
+    ) -> Result<Option<String>, CellError> {
+        if_supported(self.of_account(cell, account, (Method::POST, "resend"), Some(wanted)).await)
     }
 
     /// Returns false if the cell is too old for this call.

@@ -49,7 +49,7 @@ pub struct NodeAnswer {
     pub index_damage: Option<String>,
     pub recovery: Option<IndexRecovery>,
     pub requests: Vec<RequestCounts>,
-    pub pending: PendingAccounts,
+    pub pending: Option<PendingAccounts>,
 }
 
 impl CellReport {
@@ -69,7 +69,8 @@ impl CellReport {
 
     /// The lists of the node that has applied the most.
     pub fn pending(&self) -> Option<&PendingAccounts> {
-        let known = self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, &one.pending)));
+        let known =
+            self.nodes.iter().filter_map(|one| Some((one.status.as_ref().ok()?.applied, one.pending.as_ref()?)));
         known.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
     }
 
@@ -107,7 +108,7 @@ impl From<NodeSummary> for NodeAnswer {
             index_damage,
             recovery,
             requests,
-            pending,
+            pending: Some(pending),
         }
     }
 }
@@ -170,7 +171,7 @@ impl Cells {
                     index_damage: None,
                     recovery: None,
                     requests: Vec::new(),
-                    pending: PendingAccounts::default(),
+                    pending: None,
                 };
             }
             permit = Some(self.direct.acquire().await.expect("the semaphore is never closed"));
@@ -197,7 +198,7 @@ impl Cells {
             index_damage: None,
             recovery: None,
             requests: Vec::new(),
-            pending: PendingAccounts::default(),
+            pending: None,
         }
     }
 }

@@ -53,8 +53,8 @@ impl Cells {
 
     /// A link with the admin token. The cell seals secrets to `peer` if both have public keys.
     pub async fn paired_link(&self, cell: &CellId, account: AccountId, peer: Option<&CellId>) -> Result<Link, Failure> {
-        let link = self.link(cell, account).await.and_then(|link| link.ok_or_else(|| out_of_service(cell)));
-        let link = link.map_err(transient)?;
+        let nodes = self.transfer_addresses(cell).map_err(transient)?.ok_or_else(|| transient(out_of_service(cell)))?;
+        let link = Link::new(cell.clone(), account, self.client(cell).await.map_err(transient)?, &nodes);
         if peer.is_some()
             && let Some((_, Some(peer))) = self.pair(cell, peer).await?
         {
@@ -114,7 +114,8 @@ impl Cells {
 
     /// Asks all nodes at once, so that a hung node does not delay a cutover.
     async fn fetch_keys(&self, cell: &CellId) -> Result<Option<Keys>, CellError> {
-        let nodes = self.addresses(cell)?.filter(|nodes| !nodes.is_empty()).ok_or_else(|| out_of_service(cell))?;
+        let nodes =
+            self.transfer_addresses(cell)?.filter(|nodes| !nodes.is_empty()).ok_or_else(|| out_of_service(cell))?;
         let client = self.client(cell).await?;
         let ask = |node: SocketAddr| {
             let client = client.clone();

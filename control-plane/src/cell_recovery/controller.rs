@@ -8,7 +8,7 @@ use crate::{
     limits::{ACCOUNTS_CHECKED_AT_ONCE, RECONCILE_INTERVAL},
 };
 use bulkhead_model::{
-    CellId, Timestamp,
+    CellId,
     api::cell::{IndexRecovery, UncheckedAccount},
 };
 use bulkhead_service::jobs::Job;
@@ -29,7 +29,7 @@ impl Job for FinishCellRecoveries {
             let Some(recovery) = report.recovery() else { continue };
             result = result.and(inform_expelled(cx, (id, cell), &report, recovery).await);
             if !recovery.is_finished {
-                result = result.and(check_accounts(cx, id, recovery.at).boxed().await);
+                result = result.and(check_accounts(cx, id, recovery).boxed().await);
             }
         }
         result.map(|()| RECONCILE_INTERVAL)
@@ -57,11 +57,11 @@ async fn inform_expelled(
     Ok(())
 }
 
-async fn check_accounts(cx: &Context, cell: &CellId, recovered_at: Timestamp) -> Result<(), CheckError> {
+async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), CheckError> {
     // The cell creates another key pair if the surviving index lacks one.
     cx.cells.forget_keys(cell);
     let pending = accounts::pending(cx, cell).await?;
-    let checks = stream::iter(pending).map(|unchecked| check(cx, cell, unchecked, recovered_at).boxed());
+    let checks = stream::iter(pending).map(|unchecked| check(cx, cell, unchecked, recovery).boxed());
     let results: Vec<_> = checks.buffer_unordered(ACCOUNTS_CHECKED_AT_ONCE).collect().await;
     if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
         cx.cells.finish_recovery(cell).await?;
@@ -74,7 +74,7 @@ async fn check(
     cx: &Context,
     cell: &CellId,
     unchecked: UncheckedAccount,
-    recovered_at: Timestamp,
+    recovery: &IndexRecovery,
 ) -> Result<bool, CheckError> {
     match accounts::judge(cx, cell, &unchecked).await? {
         Verdict::Blocked(_) | Verdict::Incomplete(_) => return Ok(false),
@@ -89,7 +89,7 @@ async fn check(
         }
         Verdict::Departed(epoch) => accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await?,
         Verdict::Leave => {}
-        Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovered_at).await?,
+        Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovery).await?,
     }
     cx.cells.mark_checked(cell, unchecked.account).await?;
     Ok(true)

@@ -8,7 +8,7 @@ use super::{
         backups::{BackupPlan, RestoreRecord},
         fleet::{Fleet, Hold},
         generation::Generation,
-        gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff},
+        gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
@@ -88,6 +88,7 @@ records! {
     StoredTombstone => "tombstone";
     V13;
     StoredRestrictions => "restrictions",
+    WrittenOffCell => "written-off cell",
     ReservedName => "reserved bucket name";
 }
 

@@ -100,6 +100,8 @@ pub const COPIES: &str = "copy/";
 pub const DRAINS: &str = "drain/";
 /// Prefix of the keys of `lost_standby`. Since version 13.
 pub const LOST_STANDBYS: &str = "lost-standby/";
+pub const RESERVED_NAMES: &str = "reserved-name/";
+pub const WRITTEN_OFF_CELLS: &str = "written-off-cell/";
 /// Prefixes of the keys of [`failover`] and [`unsent`].
 pub const FAILOVERS: &str = "failover/";
 pub const UNSENT: &str = "unsent/";
@@ -141,12 +143,17 @@ pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
 
 /// Key of `super::record::gone::ReservedName` in `META`.
 pub fn reserved_name(bucket: &str) -> Vec<u8> {
-    format!("reserved-name/{bucket}").into()
+    format!("{RESERVED_NAMES}{bucket}").into()
 }
 
 /// Key in `META` that marks a standby whose cell was written off, until an operator replaces or removes it.
 pub fn lost_standby(account: AccountId, cell: &CellId) -> Vec<u8> {
     format!("{LOST_STANDBYS}{account}/{cell}").into()
+}
+
+/// Key of `super::record::gone::WrittenOffCell` in `META`.
+pub fn written_off_cell(cell: &CellId) -> Vec<u8> {
+    format!("{WRITTEN_OFF_CELLS}{cell}").into()
 }
 
 /// Key of an access key.

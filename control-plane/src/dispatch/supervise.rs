@@ -14,7 +14,7 @@ use crate::{
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL, TICKET_RETRY_PAUSE},
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Pace, call::Failure};
+use bulkhead_moves::{Pace, call::Failure, ticket::Grant};
 use std::{convert::Infallible, sync::Arc};
 use tokio::{sync::watch, time::sleep};
 
@@ -82,11 +82,15 @@ impl Supervisor {
 
     fn route(&self) -> Result<Route, Failure> {
         let (view, mut cells) = (self.dispatcher.directory.local_view(), Vec::new());
-        for Access { cell: id, .. } in &self.accesses {
-            let record = read::cell(&view, id).map_err(transient)?.filter(|record| cell::runs(&record.state));
+        for Access { cell: id, grant, .. } in &self.accesses {
+            let returned =
+                self.dispatcher.cells.returned_nodes(id).map_err(transient)?.filter(|_| *grant == Grant::SendUnsent);
+            let record = read::cell(&view, id)
+                .map_err(transient)?
+                .filter(|record| cell::runs(&record.state) || returned.is_some());
             let record = record.ok_or_else(|| transient("the cell has been removed or written off").of(id))?;
             let region = record.region(&self.dispatcher.site.default).to_owned();
-            cells.push((region, record.nodes.iter().map(|node| node.admin).collect()));
+            cells.push((region, returned.unwrap_or(record.nodes).iter().map(|node| node.admin).collect()));
         }
         // An account that is being restored, or was recovered from its cell, has no recorded regions.
         let recorded = read::account(&view, self.account).map_err(transient)?.map(|known| known.regions);

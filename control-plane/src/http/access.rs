@@ -168,7 +168,8 @@ impl Gatekeeper {
     }
 
     fn session(&self, token: &str, access: Access) -> Result<Caller, Failure> {
-        let caller = self.tokens.sessions.caller(token, |name| self.digest_of(name))?;
+        let revocations = read::restrictions(&self.directory.local_view(), None)?;
+        let caller = self.tokens.sessions.caller(token, &revocations, |name| self.digest_of(name))?;
         if !access.sessions {
             return Err(Failure::forbidden("a session cannot create tokens or other sessions; use a permanent token"));
         }
@@ -186,7 +187,7 @@ impl Gatekeeper {
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
+pub fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     token.ok_or_else(Failure::unauthorized)
 }

@@ -16,3 +16,5 @@ const _: () = assert!(IDENTITY_TOKEN_BYTES_MAX < SIGN_IN_BYTES_MAX);
 /// Time for reading that body and fetching the identity provider's keys.
 pub const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() < SIGN_IN_TIMEOUT.as_secs());
+/// Revocations of operators' sessions in eight days. Signing out needs no permission, so it can use only half of them.
+pub const REVOKED_SESSIONS_MAX: usize = 1_024;

@@ -59,3 +59,10 @@ pub const PENDING_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Epochs that a failover skips while a recovery waits for cells: more than an account can have used since the snapshot was taken.
 pub const EPOCHS_SKIPPED_ON_HOLD: u64 = 1_000_000;
+
+/// How often the nodes of a written-off cell are asked whether they have returned.
+pub const WRITTEN_OFF_POLL: Duration = Duration::from_secs(3);
+/// How long a finished move waits for a standby to read the rest of the source's feed.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A host that still has a node this long after a write-off was probably disconnected at the time.
+pub const WRITTEN_OFF_REMOVAL: Duration = Duration::from_secs(10);

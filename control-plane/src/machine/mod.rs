@@ -34,7 +34,8 @@ use crate::{
     placement::apply::place,
     recovery::{
         self,
-        apply::{hold, write_off},
+        apply::{configuration, hold, write_off},
+        command::RestoreConfiguration,
     },
     rollouts::{self, command::RolloutCommand},
     transfers::{
@@ -72,6 +73,7 @@ impl Machine for DirectoryMachine {
 
     fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
         match command::tag(command) {
+            RestoreConfiguration::TAG => run(version, view, command, configuration::restore),
             MergeRestrictions::TAG => run(version, view, command, apply::restrictions::merge),
             MoveCommand::TAG => run(version, view, command, moves::apply::run),
             HostCommand::TAG => run(version, view, command, hosts::apply::run),

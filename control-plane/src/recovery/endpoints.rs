@@ -25,3 +25,5 @@ pub const FINISH: Endpoint<(), Recovery> = Endpoint::post(
 .admin();
 pub const ADD_NODE: Endpoint<CellAt, Recovery> =
     Endpoint::post("/v1/recovery/nodes", "Add the address of a node that the recovery cannot find.").admin();
+pub const DISCARD_WRITES: Endpoint<(), (), 1> =
+    Endpoint::delete("/v1/cells/{cell}/unsent", "Give up the data of a written-off cell that has returned.").admin();

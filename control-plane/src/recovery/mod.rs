@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod apply;
+pub mod command;
 pub mod controller;
 pub mod endpoints;
 mod plan;

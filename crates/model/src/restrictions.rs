@@ -3,7 +3,7 @@
 //! The directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines them. A
 //! missing entry says nothing, so it never lifts a restriction. All formats in this module are frozen.
 
-use crate::{AccessKeyId, Timestamp};
+use crate::{AccessKeyId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -46,13 +46,38 @@ pub enum Subject {
     },
     /// Entries up to this time were dropped for lack of space, so no older grant can be trusted.
     Forgotten,
+    /// The share links that this session has created.
+    Links(AccessKeyId),
+    /// The operator's session with this digest.
+    OperatorSession(String),
+    /// All sessions that this operator began before the restriction.
+    Operator(String),
+    /// The ACL of some object has lost a grant. There can be too many such objects to list. Each epoch has its own
+    /// entry, so that a later change does not hide an unsent one.
+    ObjectAcls {
+        bucket: String,
+        epoch: Epoch,
+    },
+    /// The same for a change of tags, on which policies can depend.
+    ObjectTags {
+        bucket: String,
+        epoch: Epoch,
+    },
+    /// The account may have lost the replicas that it had received from this time on.
+    LostReplicas(Timestamp),
 }
 
 impl Subject {
+    fn is_session(&self) -> bool {
+        matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
+    }
+
     /// `None` if the entry is never forgotten.
     fn history_bytes(&self) -> Option<usize> {
         match self {
-            Self::Suspension | Self::Region(_) | Self::Session(_) | Self::Forgotten => None,
+            Self::Suspension | Self::Region(_) | Self::Forgotten => None,
+            Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
+            Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) => Some(ENTRY_BYTES),
             // Only operators change root keys.
             Self::DisabledKey(key) if key.account().is_none() => None,
             Self::DisabledKey(_) | Self::DeletedKey(_) | Self::RoleSessions(_) | Self::Token(_) => Some(ENTRY_BYTES),
@@ -113,7 +138,8 @@ impl Restrictions {
 
     /// The time of the latest restriction.
     pub fn latest(&self) -> Timestamp {
-        self.0.values().map(|entry| entry.imposed).max().unwrap_or_default()
+        let revocations = self.entries().filter(|(subject, _)| !matches!(subject, Subject::LostReplicas(_)));
+        revocations.map(|(_, entry)| entry.imposed).max().unwrap_or_default()
     }
 
     /// Supersedes the existing entry even if the clock has gone back.
@@ -189,14 +215,15 @@ impl Restrictions {
         let latest = self.latest();
         self.0.retain(|subject, entry| {
             let is_forgotten = subject.history_bytes().is_some() && Some(entry.imposed) <= forgotten;
-            let has_expired = matches!(subject, Subject::Session(_)) && entry.imposed.plus(SESSION_KEPT) < latest;
+            let expires = subject.is_session() || matches!(subject, Subject::Links(_));
+            let has_expired = expires && entry.imposed.plus(SESSION_KEPT) < latest;
             !is_forgotten && !has_expired
         });
     }
 
     /// The number of revoked sessions that may still be unexpired.
     pub fn revoked_sessions(&self, now: Timestamp) -> usize {
-        let sessions = self.entries().filter(|(subject, _)| matches!(subject, Subject::Session(_)));
+        let sessions = self.entries().filter(|(subject, _)| subject.is_session());
         sessions.filter(|(_, entry)| now <= entry.imposed.plus(SESSION_KEPT)).count()
     }
 }

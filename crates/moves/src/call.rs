@@ -225,6 +225,11 @@ pub enum Call {
     },
     /// Revokes the tickets of the account's replication jobs. Returns the number for the next job, a `u64`.
     BeginReplication,
+    /// Makes a standby that is complete at this step follow the account's new cell. Returns its `Status`.
+    ChangeSource {
+        step: u64,
+        terms: Terms,
+    },
 }
 
 impl Call {
@@ -259,7 +264,8 @@ impl Call {
             | Self::Inspect { .. } => true,
             Self::Pin { .. }
             | Self::Forget { .. }
-            | Self::ExportProven { .. }
+            | Self::ChangeSource { .. }
+| Self::ExportProven { .. }
             | Self::Lag { .. }
             | Self::Canary(_)
             | Self::Damage(_)

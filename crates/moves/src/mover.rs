@@ -41,6 +41,11 @@ pub trait Workers: Send + Sync {
 
     /// Links to the source and the target that seal secrets to each other.
     fn paired<'a>(&'a self, now: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>>;
+
+    /// Runs while the target already serves the account, and the source still has its feed.
+    fn transfer_standbys<'a>(&'a self, _source: &'a Link, _target: &'a Link) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Works on one move.
@@ -270,6 +275,9 @@ impl Mover {
         }
         self.pause = self.pause.or(self.held_since.map(|since| self.pace.clock.now() - since));
         FailPoint::MoveStep.pass();
+        if let Some((source, target)) = self.source.as_ref().zip(self.target.as_ref()) {
+            self.workers.transfer_standbys(source, target).await;
+        }
         if let Some(source) = &self.source {
             let keep = async {
                 self.undo.keep(source).await?;

@@ -96,6 +96,7 @@ impl Grant {
             | Call::ProvenOrder { .. }
             | Call::ActivateOutdated { .. }
             | Call::BeginSeries { .. }
+            | Call::ChangeSource { .. }
             | Call::BeginReplication
             | Call::Drop { .. }
             | Call::Forget { .. }

@@ -8,8 +8,7 @@ locals {
   address = { for node, az in local.nodes : node => cidrhost(var.network.subnets.control[az].cidr, 10) }
   apis    = [for node in sort(keys(local.nodes)) : "${local.address[node]}:${local.ports.api}"]
   tags    = merge(var.tags, { "bulkhead:role" = "control-plane" })
-  # Left out with 0, because older builds refuse it.
-  restore = var.restore_days == 0 ? "" : "restore_days = ${var.restore_days}\n"
+  restore = "restore_days = ${var.restore_days}\n"
   # How nodes of cells are started: on machines that Terraform creates or, for trials, as processes on the control plane's machine.
   provision = (
     var.stamping == null ? templatefile("${path.module}/local.toml.tftpl", { region = var.network.region }) :

@@ -65,7 +65,7 @@ variable "stamping" {
 variable "restore_days" {
   description = "Days for which an account that is deleted with its data can be restored. With 0 the data is deleted at once."
   type        = number
-  default     = 0
+  default     = 7
 }
 
 variable "operator_cidrs" {

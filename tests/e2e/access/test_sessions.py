@@ -136,6 +136,10 @@ def single_sessions_and_links_can_be_revoked(near):
     assert revoke(keys_of(near), AccessKeyId=link["AccessKeyId"]) == OK
     wait("the end of the link", lambda: follow(near, link) == "InvalidToken")
 
+    link = share(near, other)
+    assert revoke(keys_of(near), AccessKeyId=other["AccessKeyId"]) == OK
+    wait("the end of the revoked session's link", lambda: follow(near, link) == "InvalidToken")
+
 
 def links_read_only_their_object(near, keys, bucket, old):
     link, other = share(near, keys, Bucket=bucket), "far" if bucket == "near" else "near"

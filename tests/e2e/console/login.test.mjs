@@ -71,10 +71,13 @@ journey("a tenant signs in from a terminal and uses the AWS CLI", async (page) =
   await laptop.run(`bulkhead archive create .aws s3://reports/settings ${endpoint}`);
 
   assert.match(await laptop.run("bulkhead logout --console http://127.0.0.1"), /no saved login/);
+  await laptop.run(`cp ${laptop.file} stolen.json`);
   assert.match(await laptop.run("bulkhead logout"), /Removed 1 login/);
   const advice = /not signed in.\nTo sign in, run: bulkhead login --console/;
   await assert.rejects(laptop.run(`aws ${endpoint} s3 ls`), advice);
   await assert.rejects(laptop.run(`bulkhead archive list s3://reports ${endpoint}`), advice);
+  await laptop.run(`cp stolen.json ${laptop.file}`);
+  await assert.rejects(laptop.run(`aws ${endpoint} s3 ls`), /InvalidToken/);
 });
 
 journey("credentials are renewed once for all callers, while the provider agrees", async (page) => {
@@ -136,7 +139,14 @@ journey("an operator's commands go through the console, and only there", async (
   await assert.rejects(laptop.run("bulkhead status"), noToken);
   await laptop.run("rmdir .bulkhead");
 
-  await laptop.editLogins(({ operator }) => (operator.session.token = `session:${"0".repeat(64)}`));
+  await laptop.run(`cp ${laptop.file} stolen.json`);
+  await laptop.run("bulkhead logout");
+  await laptop.run(`cp stolen.json ${laptop.file}`);
+  await assert.rejects(laptop.run("bulkhead status"), /session has ended/);
+
+  await laptop.logIn("engineer", "--operator");
+  await laptop.run("bulkhead status");
+  await fleet.json("token", "revoke", "sso:engineer@example.org", "--yes");
   await assert.rejects(laptop.run("bulkhead status"), /session has ended.\nTo sign in, run: .* --operator/);
   await laptop.run("bulkhead logout");
   await assert.rejects(laptop.run("bulkhead status"), noToken);

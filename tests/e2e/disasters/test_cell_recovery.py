@@ -79,6 +79,7 @@ def test_account_whose_arrival_and_old_copy_are_lost_is_not_served_empty_and_can
     accept = f"cell recover {target} --accept-incomplete {account.id}"
     assert accept in fleet.fails("cell", "recover", target, "--yes")
     fleet.run("node", "replace", f"{target}-1", f"{target}-2", "--lost")
+    assert "its entries are lost" in fleet.run("audit", "--requests", check=False).output
     fleet.run(*accept.split())
     assert "does not list account" in fleet.fails(*accept.split())
 

@@ -1,13 +1,22 @@
 """Access that was withdrawn stays withdrawn when an account or the directory goes back in time."""
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.disasters import back_up, health, recover_directory, snapshot, write_off
+from support.disasters import (
+    back_up,
+    health,
+    is_in_index,
+    recover_directory,
+    snapshot,
+    write_off,
+)
 from support.errors import DENIED, OK, outcome
 from support.fleet import NEAR, moment, one_cell, read, wait
 from support.identities import accounts_in_two_cells, create_user, with_key
-from support.policies import allow, deny, policy
+from support.policies import allow, deny, deny_if, policy, tags
 from support.sessions import assume, client, role, tenant
 from support.unsent import fail_over_without
 
@@ -42,15 +51,23 @@ class Users:
     def __init__(self, account):
         self.iam = account.client("iam")
         self.expected = dict.fromkeys(("disabled", "unauthorised", "denied", "regrouped"), DENIED)
+        self.expected |= dict.fromkeys(("member", "tagged"), DENIED)
         self.expected |= {"deleted": UNKNOWN_KEY, "narrowed": SECRET, "untouched": SECRET}
         self.callers = {name: create_user(account, name, policy(allow("s3:*"))) for name in self.expected}
         for group in ("first", "second"):
             self.iam.create_group(GroupName=group)
             self.iam.put_group_policy(GroupName=group, PolicyName="own", PolicyDocument=policy(deny("s3:*")))
         self.iam.add_user_to_group(GroupName="first", UserName="regrouped")
+        if_blocked = deny_if("s3:*", {"StringEquals": {"aws:PrincipalTag/blocked": "yes"}})
+        self.iam.put_user_policy(UserName="tagged", PolicyName="block", PolicyDocument=policy(if_blocked))
 
     def revoke(self):
         iam = self.iam
+        iam.create_group(GroupName="new")
+        iam.add_user_to_group(GroupName="new", UserName="member")
+        iam.put_group_policy(GroupName="new", PolicyName="own", PolicyDocument=policy(deny("s3:*")))
+        iam.tag_user(UserName="tagged", Tags=tags(blocked="yes"))
+        iam.tag_user(UserName="untouched", Tags=tags(floor="2"))
         iam.delete_access_key(UserName="deleted", AccessKeyId=key_id(self.callers["deleted"]))
         iam.update_access_key(UserName="disabled", AccessKeyId=key_id(self.callers["disabled"]), Status="Inactive")
         iam.delete_user_policy(UserName="unauthorised", PolicyName="own")
@@ -136,12 +153,17 @@ def test_revocations_that_only_the_old_cell_knows_apply_when_it_returns(fleet):
 
     fail_over_without(fleet, account, revoke_unnoticed)
     assert users.access()["deleted"] == SECRET
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before_return = moment()
+    account.iam.tag_user(UserName="unauthorised", Tags=tags(floor="2"))
     fleet.nodes("start", "c1")
     fleet.caught_up()
 
     wait("the revocations", lambda: users.access() == users.expected)
     fleet.run("account", "failover", account.id, "--yes")
     users.assert_revoked()
+    fleet.run("account", "rewind", account.id, "--at", before_return, "--yes")
+    assert account.iam.list_user_policies(UserName="unauthorised")["PolicyNames"] == []
 
 
 @one_cell
@@ -153,6 +175,7 @@ def test_rewind_restores_withdrawn_access_on_request_but_no_session_of_a_deleted
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
     before = moment()
     users.revoke()
+    account.iam.update_user(UserName="untouched", NewUserName="renamed")
     account.iam.delete_role_policy(RoleName=arn.split("/")[1], PolicyName="own")
     account.iam.delete_role(RoleName=arn.split("/")[1])
 
@@ -161,15 +184,84 @@ def test_rewind_restores_withdrawn_access_on_request_but_no_session_of_a_deleted
     wait("every node", lambda: users.access() == users.expected)
 
     fleet.run("account", "timers", account.id, "--confirm", "--restore-access")
-    wait("the restored access", lambda: users.access() == users.expected | {"unauthorised": SECRET, "denied": SECRET})
+    restored = dict.fromkeys(("unauthorised", "denied", "member", "tagged"), SECRET)
+    wait("the restored access", lambda: users.access() == users.expected | restored)
     wait("a new session", client(account, assume(account.sts, arn)).list_buckets)
     assert read(leaked, "data", "k") == "InvalidToken"
 
 
-def is_in_index(fleet, cell, text):
-    """Whether a node has recently written the text to its log."""
-    files = (file for file in Path(fleet.data, "cells", cell).rglob("*") if "index" in file.parts and file.is_file())
-    return any(text.encode() in file.read_bytes() for file in files if file.suffix == ".log")
+@pytest.mark.parametrize("way_back", ["rewind", pytest.param("restore", marks=pytest.mark.release)])
+def test_object_acls_and_tags_that_come_back_grant_nothing(fleet, way_back):
+    account = owner(fleet)
+    guest = fleet.account("guest")
+    is_open = {"StringEquals": {"s3:ExistingObjectTag/class": "open"}}
+    user = create_user(account, "reader", policy(allow("s3:GetObject", Condition=is_open)))
+    s3 = account.s3
+    with_acls = {"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
+    s3.put_bucket_ownership_controls(Bucket="data", OwnershipControls=with_acls)
+    s3.put_object_acl(Bucket="data", Key="k", GrantRead=f"id={guest.s3.list_buckets()['Owner']['ID']}")
+    s3.put_object_tagging(Bucket="data", Key="k", Tagging={"TagSet": tags(**{"class": "open"})})
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    back_up(fleet, account)
+
+    s3.put_object_acl(Bucket="data", Key="k", ACL="private")
+    s3.delete_object_tagging(Bucket="data", Key="k")
+    if way_back == "rewind":
+        report = fleet.run("account", "rewind", account.id, "--at", before, "--yes").output
+    else:
+        # This also makes the directory fetch the restrictions.
+        fleet.run("account", "quota", account.id, "--bytes", "1GiB")
+        write_off(fleet, account.cell())
+        report = fleet.run("backup", "restore", account.id, "--yes").output
+
+    fleet.run("account", "timers", account.id, "--confirm")
+    account.assert_holds("data", {"k": SECRET})
+    assert get(guest) == get(user) == DENIED
+    assert "ACLs of the objects in bucket data" in report
+    fleet.run("account", "timers", account.id, "--confirm", "--object-access")
+    assert get(guest) == get(user) == SECRET
+
+
+@pytest.mark.release
+@one_cell
+def test_client_that_keeps_trying_through_a_failover_stays_suspended(fleet):
+    account = owner(fleet)
+    fleet.standby(account)
+    fleet.nodes("kill", "c3")
+    fleet.run("account", "suspend", account.id)
+    fleet.nodes("kill", "c1")
+    fleet.nodes("start", "c3")
+    stop = threading.Event()
+
+    def results():
+        return {get(account) for _ in iter(stop.is_set, True)}
+
+    with ThreadPoolExecutor() as pool:
+        clients = [pool.submit(results) for _ in range(3)]
+        try:
+            wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+            wait("the new cell", lambda: get(account) == DENIED)
+        finally:
+            stop.set()
+    assert not any(SECRET in one.result() for one in clients)
+
+
+@pytest.mark.release
+def test_restored_key_deletion_waits_for_a_confirmation(fleet, account):
+    kms = account.client("kms")
+    kept, other = (kms.create_key()["KeyMetadata"]["KeyId"] for _ in range(2))
+    kms.schedule_key_deletion(KeyId=kept, PendingWindowInDays=7)
+    back_up(fleet, account)
+    kms.cancel_key_deletion(KeyId=kept)
+    write_off(fleet, account.cell())
+
+    report = fleet.run("backup", "restore", account.id, "--yes").output
+
+    assert "These deletions are paused" in report and kept in report and other not in report
+    wait("the warning", lambda: "account timers" in health(fleet))
+    kms.cancel_key_deletion(KeyId=kept)
+    wait("the end of the warning", lambda: "account timers" not in health(fleet))
 
 
 @pytest.mark.release
@@ -182,8 +274,10 @@ def test_older_directory_learns_of_revoked_tokens_disabled_keys_forbidden_region
     token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
     fleet.standby(account)
     fleet.backup_target()
+    fleet.run("setting", "set", "cell.webhook-hosts", "former.example", "--bake-seconds", 0)
     older = snapshot(fleet)
 
+    fleet.run("setting", "set", "cell.webhook-hosts", "current.example", "--bake-seconds", 0)
     fleet.run("backup", "start", "--all")
     scopes = fleet.json("backup", "list")["scopes"]
     fleet.run("token", "revoke", "former")
@@ -200,6 +294,7 @@ def test_older_directory_learns_of_revoked_tokens_disabled_keys_forbidden_region
     assert fleet.json("account", "standby") == []
     assert "region" in fleet.fails("account", "standby", "add", account.id, "--to", "c3")
     assert fleet.json("backup", "list")["scopes"] == scopes
+    assert "current.example" in str(fleet.json("setting", "show", "cell.webhook-hosts")["fleet"])
 
 
 @pytest.mark.release

@@ -14,7 +14,8 @@ from support.disasters import (
 from support.errors import outcome
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, read, wait
 from support.identities import accounts_in_two_cells
-from support.unsent import fail_over_without
+from support.policies import allow, policy
+from support.unsent import fail_over_without, merge
 
 pytestmark = pytest.mark.release
 RETENTION_SECONDS = 60
@@ -78,11 +79,12 @@ def test_health_reports_a_lost_standby_and_failed_replication(fleet, account):
     wait("the end of the warning", lambda: "written off with its cell" not in health(fleet))
 
 
-def test_written_off_cell_that_starts_again_serves_nothing_and_is_reported(fleet):
+def test_written_off_cell_that_starts_again_serves_nothing_and_has_its_writes_saved(fleet):
     account, neighbour = accounts_in_two_cells(fleet)
     account.bucket("data")
     account.bucket("deleted")
     back_up(fleet, account)
+    unsent = account.fill("data", 2)
     home = account.cell()
     old_endpoint = clients(account, home)[0]
     fleet.control_plane("stop")
@@ -103,6 +105,73 @@ def test_written_off_cell_that_starts_again_serves_nothing_and_is_reported(fleet
         wait("the report", lambda: "its nodes are running" in health(fleet))
         assert outcome(neighbour.s3.create_bucket, Bucket="deleted") == "BucketAlreadyExists"
         account.assert_holds("deleted", {})
+        wait("the end of the rescue", lambda: "its writes have been saved" in health(fleet))
+
+    wait("the request to merge them", lambda: f"account unsent {account.id}" in health(fleet))
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", unsent)
+    wait("the end of that request", lambda: "account unsent" not in health(fleet))
+
+
+def test_returned_cell_keeps_an_account_without_a_backup_until_it_is_given_up(fleet, account):
+    home = account.cell()
+    assert "not been written off" in fleet.fails("cell", "write-off", home, "--discard-writes", "--yes")
+    machines = PoweredOffCell(fleet, home)
+    write_off(fleet, home)
+
+    with machines.powered_on():
+        wait("the reason", lambda: "no cell has the account but this one" in health(fleet))
+        fleet.run("cell", "write-off", home, "--discard-writes", "--yes")
+        wait("the end of the rescue", lambda: "saved or given up" in health(fleet))
+
+
+def test_replicas_that_a_restored_destination_lacks_are_sent_again(fleet):
+    source, destination = accounts_in_two_cells(fleet)
+    source.bucket("data", versions=True)
+    destination.bucket("mirror", versions=True)
+    grant = allow("s3:Replicate*", "arn:aws:s3:::mirror/*", Principal={"AWS": source.id})
+    destination.s3.put_bucket_policy(Bucket="mirror", Policy=policy(grant))
+    source.replicate("data", "mirror")
+    back_up(fleet, destination)
+    source.s3.put_object(Bucket="data", Key="k", Body=b"body")
+    wait("the replica", lambda: source.s3.head_object(Bucket="data", Key="k")["ReplicationStatus"] == "COMPLETED")
+
+    write_off(fleet, destination.cell())
+    fleet.run("backup", "restore", destination.id, "--yes")
+
+    wait("the second delivery", lambda: read(destination.s3, "mirror", "k") == b"body")
+
+
+def test_standby_follows_a_move_without_a_rebuild(fleet, account):
+    account.bucket("data")
+    bodies = account.fill("data", 3)
+    fleet.standby(account)
+    bodies |= account.fill("data", 1, prefix="before")
+
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+
+    assert fleet.json("account", "standby")[0]["state"] == "following"
+    bodies |= account.fill("data", 1, prefix="after")
+    fleet.run("account", "failover", account.id, "--yes")
+    assert account.cell() == "c3"
+    account.assert_holds("data", bodies)
+
+
+@one_cell
+def test_unsent_first_write_with_a_customer_key_is_saved(fleet, account):
+    key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    account.bucket("data")
+    rules = [{"BlockedEncryptionTypes": {"EncryptionType": ["NONE"]}}]
+    account.s3.put_bucket_encryption(Bucket="data", ServerSideEncryptionConfiguration={"Rules": rules})
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: account.s3.put_object(Bucket="data", Key="k", Body=b"first", **key))
+    account.fill("data", 1, prefix="later")
+
+    fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+    assert merge(fleet, account) == {}
+    assert read(account.s3, "data", "k", **key) == b"first"
 
 
 def send_message(account):

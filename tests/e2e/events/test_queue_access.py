@@ -264,3 +264,37 @@ def test_long_polls_disturb_nothing_and_follow_a_move(fleet):
     assert stream.status == 200, stream.read()
     fleet.run("node", "stop", entrance)
     assert stream.read().endswith(b"The server is shutting down.\n")
+
+
+@pytest.mark.shared
+@pytest.mark.parametrize("service", ["s3", "sns"])
+def test_deliveries_stop_while_the_queue_policy_no_longer_allows_them(account, service):
+    sqs, sns = account.client("sqs"), account.client("sns")
+    grant = policy(allow("sqs:SendMessage", Principal={"Service": f"{service}.amazonaws.com"}))
+    url = sqs.create_queue(QueueName="inbox", Attributes={"Policy": grant})["QueueUrl"]
+    bucket = f"events-{account.id}"
+    account.bucket(bucket)
+
+    def attribute(name):
+        return sqs.get_queue_attributes(QueueUrl=url, AttributeNames=[name])["Attributes"][name]
+
+    def is_delivered():
+        before = attribute("ApproximateNumberOfMessages")
+        account.s3.put_object(Bucket=bucket, Key="k")
+        return attribute("ApproximateNumberOfMessages") != before
+
+    events = {"Events": ["s3:ObjectCreated:*"]}
+    rules = {"QueueConfigurations": [events | {"QueueArn": attribute("QueueArn")}]}
+    if service == "sns":
+        topic = sns.create_topic(Name="news")["TopicArn"]
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=attribute("QueueArn"))
+        rules = {"TopicConfigurations": [events | {"TopicArn": topic}]}
+    account.s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=rules)
+    assert is_delivered()
+
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
+    assert not is_delivered()
+    assert attribute("BulkheadBlockedSources") == {"s3": f"bucket/{bucket}", "sns": "topic/news"}[service]
+
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": grant})
+    assert is_delivered()

@@ -37,6 +37,12 @@ def health(fleet):
     return fleet.run("health", "--json", check=False).stdout
 
 
+def is_in_index(fleet, cell, text):
+    """Whether a node has recently written the text to its log."""
+    files = (file for file in Path(fleet.data, "cells", cell).rglob("*") if "index" in file.parts and file.is_file())
+    return any(text.encode() in file.read_bytes() for file in files if file.suffix == ".log")
+
+
 class PoweredOffCell:
     """Machines that the provisioner cannot reach, so that their disks survive a write-off."""
 

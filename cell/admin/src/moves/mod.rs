@@ -71,6 +71,7 @@ use bulkhead_moves::{
 use bulkhead_service::auth::Token;
 use bytes::Bytes;
 use error::MoveError;
+use futures::{FutureExt as _, future::join};
 use parking_lot::Mutex;
 use secrets::{Message, TransferKey};
 use serde::Serialize;
@@ -169,11 +170,10 @@ impl Moves {
             Call::ImportPages(sent) => encode(self.import_pages(account, sent).await),
             Call::Sample => encode(self.sample(account).await),
             Call::Try { page } => encode(self.try_sample(account, &page).await),
-            Call::AwaitUploads { epoch } => {
-                hold(epoch, &[Via::Router, Via::Endpoint]).await;
-                encode(Ok(()))
+            Call::AwaitUploads { epoch } => encode(hold(epoch, &[Via::Router, Via::Endpoint]).map(|_| Ok(())).await),
+            Call::AwaitEndpointUploads { epoch } => {
+                encode(Ok(join(hold(epoch, &[Via::Endpoint]), self.report_traffic()).await.0))
             }
-            Call::AwaitEndpointUploads { epoch } => encode(Ok(hold(epoch, &[Via::Endpoint]).await)),
             Call::Prove => encode(self.prove(account).await),
             Call::Inspect { from } => encode(self.inspect(account, from).await.map(|read| (read.next, read.bytes))),
             Call::Pin { follower } => encode(self.pin(account, follower).await),
@@ -181,6 +181,7 @@ impl Moves {
             Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),
             Call::ProvenForget { step, proof } => encode(self.forget(account, step, Some(proof)).await),
             Call::BeginSeries { began } => encode(self.begin_series(account, began).await),
+            Call::ChangeSource { step, terms } => encode(self.change_source(account, step, terms).await),
             Call::IsProvisional => encode(self.is_provisional(account).await),
             Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
             Call::Lag { position } => encode(self.lag(account, &position).await),
@@ -226,6 +227,13 @@ impl Moves {
         self.receive(account, step, format::decode(self.key.verify(Message::Page, page)?)?).await
     }
 
+    /// Requests that are reported after the fence no longer count towards the account's usage.
+    async fn report_traffic(&self) {
+        if let Err(error) = self.cell.traffic.report(&self.cell.index, &self.cell.env).await {
+            tracing::warn!(%error, "cannot report recent requests before a move");
+        }
+    }
+
     async fn prove(&self, account: AccountId) -> Result<Proof, MoveError> {
         let key = self.cell.cell_key.clone();
         Ok(self.read(move |view| proof::of(view.reader(), account, &key)).await?.0)
@@ -244,6 +252,7 @@ impl Moves {
     }
 
     async fn follow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
+        self.create_key(account).await?;
         self.execute(Command::Move(MoveCommand::Follow { account, follower })).await
     }
 

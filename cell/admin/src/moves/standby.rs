@@ -20,14 +20,14 @@ use bulkhead_cell_index::{
     version::VersionName,
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
-use bulkhead_cell_ops::{range::chunk_id, version_id};
+use bulkhead_cell_ops::{encryption::Secret, range::chunk_id, version_id};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
     api::control_plane::{Quota, UnsentChange},
 };
 use bulkhead_moves::{
     Presence, backup,
-    call::{self, Chunk, Holdings, Lag, Status, Unsent},
+    call::{self, Chunk, Holdings, Lag, Status, Terms, Unsent},
 };
 use bulkhead_replica::{Reader, StoreError};
 
@@ -38,6 +38,7 @@ impl Moves {
 
     pub(super) async fn pin(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
         self.keep_region(account).await?;
+        self.create_key(account).await?;
         if follower.starts_with(backup::FOLLOWER) {
             let (feed, _) = self.read(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
             let names = feed.into_iter().flat_map(|feed| feed.followers).map(|known| known.name);
@@ -51,6 +52,24 @@ impl Moves {
             return Ok(());
         }
         self.execute(Command::Move(MoveCommand::Pin { account, follower })).await
+    }
+
+    /// Gives an empty account its key before it is copied. Otherwise each cell could create its own, and an unsent
+    /// SSE-C object could not be saved.
+    pub(super) async fn create_key(&self, account: AccountId) -> Result<(), MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        if view.epoch(account)?.is_some() && view.account_key(account)?.is_none() {
+            self.own_or_adopted(account, &Secret::random(&self.cell.env.rng)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn change_source(&self, account: AccountId, step: u64, terms: Terms) -> Result<Status, MoveError> {
+        if self.cell.index.replica().version() < format::V15 {
+            return Err(MoveError::OlderNodes);
+        }
+        let Terms { follower, served_from, .. } = terms;
+        self.change(account, MoveCommand::ChangeSource { account, step, follower, served_from }).await
     }
 
     pub(super) async fn begin_series(&self, account: AccountId, began: Epoch) -> Result<Status, MoveError> {

@@ -43,6 +43,13 @@ pub(super) fn change(
                 let now = draft.time();
                 restrictions::update(draft, account, |record| record.impose(Subject::Session(key), now))?;
             }
+            IdentityChange::RevokeSessionAndLinks(key) => {
+                let now = draft.time();
+                restrictions::update(draft, account, |record| {
+                    record.impose(Subject::Links(key.clone()), now);
+                    record.impose(Subject::Session(key), now);
+                })?;
+            }
             IdentityChange::Key { key, value } => {
                 let by_key = keys::credentials::by_key(&key);
                 if draft.get(&by_key)?.is_some_and(|other| other.account != account) {

@@ -201,6 +201,7 @@ fn decide(
             | Command::Transition { .. }
             | Command::EncryptObject(_)
             | Command::Pack(_)
+            | Command::Resend(..)
             | Command::Replica(ReplicationCommand::Settle { .. })
     );
     let is_lifecycle = matches!(command, Command::Expire { .. });
@@ -277,6 +278,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::Restrict(account, command) => restrictions::run(draft, account, command),
         Command::Undo(command) => undo::run(draft, command),
         Command::Replica(command) => replicas::run(draft, command),
+        Command::Resend(account, command) => replicas::resend(draft, account, command),
         Command::Rewind(command) => rewind::run(draft, command),
         Command::Queue(account, command) => queues::run(draft, account, command),
         Command::Listen { account, bucket, id, command } => listeners::run(draft, (account, &bucket), id, command),

@@ -41,6 +41,17 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
                 draft.put(keys::meta::residence(account), &Residence { step, ..known });
             }
         }
+        MoveCommand::ChangeSource { account, step, follower, served_from } => {
+            let known = residence(draft, account)?;
+            if !matches!(known.presence, Presence::Copy { .. }) || known.step != step {
+                return Err(Refusal::Presence(known.presence).into());
+            }
+            let position = Position { feed: Some((served_from, 0)), ..known.position };
+            let step = Series::first_step(step, draft.time());
+            draft.put(keys::meta::residence(account), &Residence { step, position, ..known });
+            feeds::pin(draft, account, follower.clone())?;
+            feeds::unfollow(draft, account, |name| name != follower)?;
+        }
         MoveCommand::Sweep => feeds::expire(draft)?,
         MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,
         MoveCommand::Forget { account, step } => forget(draft, account, step, None)?,

@@ -3,21 +3,23 @@
 use super::{
     Decision,
     draft::Draft,
-    usage,
+    restrictions, usage,
     write::{self, At, Content, Holds, Limit, with_row},
 };
 use crate::{
     bookkeeping::BucketState,
     command::{Condition, Done, Refusal},
-    format::{self, FORMAT_OF_REPLICAS},
+    format::{self, FORMAT_OF_REPLICAS, V15},
     history,
     keys::{self, Row, objects, versions::Kind},
     notification::{Kind::ReplicationFailed, ObjectEvent},
     record::{BucketId, Object},
-    replication::{self, LatestJob, Received, ReplicationCommand, Settlement, Status},
+    replication::{self, LatestJob, Received, ReplicationCommand, Selected, Settlement, Status},
+    resend::Resend,
+    restrictions::ItemKind,
     version::{Marker, Marks, Version, VersionId, VersionName},
 };
-use bulkhead_model::Timestamp;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::{Family, StoreError};
 use bytes::Bytes;
 
@@ -84,12 +86,22 @@ fn restored(
     content: Content<'_>,
     began: Timestamp,
 ) -> Decision<()> {
-    let written = match draft.get(&objects::row(at.bucket, at.key))? {
+    let current = draft.get(&objects::row(at.bucket, at.key))?;
+    let written = match &current {
         Some(current) => Some(current.modified),
         None => write::newest_marker(draft, at)?.map(|marker| marker.id.written()),
     };
     if written >= Some(began) {
         return Ok(());
+    }
+    if current.map(|current| current.marks.tags).unwrap_or_default() != object.marks.tags {
+        restrictions::objects::restrict_revived(
+            draft,
+            state.owner,
+            &state.name,
+            &[ItemKind::ObjectTags],
+            object.modified,
+        )?;
     }
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
@@ -116,9 +128,45 @@ fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> D
         if is_new_failure(object.replication) {
             draft.note(bucket, || ObjectEvent::of_object(ReplicationFailed, key, &object));
         }
+        if *status == Some(Status::Completed) && draft.cell_format >= V15 {
+            record_delivery(draft, At { bucket, key }, &object)?;
+        }
         draft.put(row, &Object { replication: *status, ..object });
     }
     Ok(())
+}
+
+fn record_delivery(draft: &mut Draft<'_>, at: At<'_>, object: &Object) -> Decision<()> {
+    let Some(rules) = draft.get(&keys::buckets::replication(at.bucket))? else { return Ok(()) };
+    let owner = usage::bucket(draft, at.bucket)?.owner;
+    for destination in rules.destinations(Selected::object(at.key, object)) {
+        let row = keys::restrictions::deliveries(owner, &destination.bucket);
+        let mut deliveries = draft.get(&row)?.unwrap_or_default();
+        deliveries.add(object.version().id.written(), draft.time());
+        draft.put(row, &deliveries);
+    }
+    Ok(())
+}
+
+pub(super) fn resend(draft: &mut Draft<'_>, account: AccountId, command: Resend) -> Decision {
+    draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+    for (bucket, key, version) in command.versions {
+        usage::bucket(draft, bucket)?;
+        let found = history::find(draft, bucket, &key, VersionName::Id(version))?;
+        if let Some((row, object)) = found.and_then(|found| with_row(At { bucket, key: &key }, found))
+            && object.replication == Some(Status::Completed)
+        {
+            draft.put(row, &Object { replication: Some(Status::Pending), ..object });
+        }
+    }
+
+    if let Some(until) = command.resent_until {
+        let row = keys::restrictions::deliveries(account, &command.destination);
+        let mut deliveries = draft.get(&row)?.unwrap_or_default();
+        deliveries.resent_until = deliveries.resent_until.max(until);
+        draft.put(row, &deliveries);
+    }
+    Ok(Done::Ok)
 }
 
 /// The entry in a replication queue that a version with this value has.

@@ -3,7 +3,7 @@
 use super::{
     Decision, Stop, buckets as bucket_rows,
     draft::Draft,
-    moves, timers, undo, usage,
+    moves, restrictions, timers, undo, usage,
     write::{self, Content, Limit, Replicate},
 };
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     copy,
     encryption::{KeyKind, NamedKeyId},
     format,
-    identity::Identity,
+    identity::{Identity, UserKey},
     keys::{
         self, accounts, buckets, objects,
         tags::{AccountTag, BucketTag},
@@ -20,6 +20,7 @@ use crate::{
     past::{Past, PastBucket},
     record::{Bucket, BucketId, Object},
     residence::MoveCommand,
+    restrictions::ItemKind,
     rewind::{self, Counts, Page, Position, Rewind, RewindCommand, Target, Work},
     version::{Marks, Versioning},
 };
@@ -153,7 +154,7 @@ struct Rewinder<'r, 'd> {
 impl Rewinder<'_, '_> {
     fn work(&mut self, work: Work) -> Decision<()> {
         match work {
-            Work::Identities(items) => items.iter().try_for_each(|(kind, name)| self.identity(*kind, name))?,
+            Work::Identities(items) => items.iter().try_for_each(|(kind, name)| self.identity(*kind, name, &items))?,
             Work::Bucket { name, claim } => self.bucket(&name, claim)?,
             Work::Objects { bucket, keys } => self.objects(&bucket, &keys)?,
             Work::Fail(why) => self.fail(why),
@@ -169,7 +170,7 @@ impl Rewinder<'_, '_> {
         }
     }
 
-    fn identity(&mut self, kind: u8, name: &str) -> Decision<()> {
+    fn identity(&mut self, kind: u8, name: &str, page: &[(u8, String)]) -> Decision<()> {
         let (view, account, Rewind { target, began, .. }) = (self.draft.view(), self.account, &self.rewind);
         let [then, now] = rewind::identity(view, account, (kind, name), target.at)?;
         if then == now || rewind::identity(view, account, (kind, name), *began)?[0] != now {
@@ -178,8 +179,8 @@ impl Rewinder<'_, '_> {
         if kind == AccountTag::User as u8 {
             let user = |value: &Option<Bytes>| value.as_deref().map(format::decode::<Identity>).transpose();
             let kept = user(&then)?.map(|user| user.id);
-            if user(&now)?.is_some_and(|user| Some(user.id) != kept) {
-                self.delete_keys(name)?;
+            if let Some(user) = user(&now)?.filter(|user| Some(&user.id) != kept.as_ref()) {
+                self.detach_keys(name, self.former_name(&user.id, page)?)?;
             }
         }
         self.draft.put_or_delete(accounts::FAMILY, &accounts::named(kind, account, name), then);
@@ -188,11 +189,33 @@ impl Rewinder<'_, '_> {
         Ok(())
     }
 
-    /// Deletes the access keys of a user that did not exist then. An earlier one of the same name must not get them.
-    fn delete_keys(&mut self, user: &str) -> Decision<()> {
+    /// The name that a renamed user had then.
+    fn former_name(&self, id: &str, page: &[(u8, String)]) -> Decision<Option<String>> {
+        for (kind, name) in
+            page.iter().filter(|(kind, _)| *kind == AccountTag::User as u8 && self.draft.cell_format >= format::V15)
+        {
+            let at = |time| rewind::identity(self.draft.view(), self.account, (*kind, name), time);
+            let [then, now] = at(self.rewind.target.at)?;
+            let user = then.as_deref().map(format::decode::<Identity>).transpose()?;
+            if let Some(user) = user.filter(|user| user.id == id)
+                && at(self.rewind.began)?[0] == now
+            {
+                return Ok(Some(user.name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Moves a user's access keys to its former name, or deletes them. An earlier user of the same name must not get them.
+    fn detach_keys(&mut self, user: &str, former_name: Option<String>) -> Decision<()> {
         for key in copy::access_keys(self.draft.view(), self.account, &[], usize::MAX)? {
-            if self.draft.get(&keys::identities::user_key(&key))?.is_some_and(|of| of.user.eq_ignore_ascii_case(user)) {
-                super::identities::delete_key(self.draft, self.account, &key);
+            let row = keys::identities::user_key(&key);
+            let Some(stored) = row.get(self.draft.view())?.filter(|of| of.user.eq_ignore_ascii_case(user)) else {
+                continue;
+            };
+            match former_name.clone() {
+                Some(user) => self.draft.put(row, &UserKey { user, ..stored }),
+                None => super::identities::delete_key(self.draft, self.account, &key),
             }
         }
         Ok(())
@@ -277,6 +300,7 @@ impl Rewinder<'_, '_> {
         let past = |at| PastBucket { account, name: name.into(), id: Some(bucket.id), at };
         let (then, began) = (past(self.rewind.target.at), past(self.rewind.began));
         let mut changes = Vec::new();
+        let mut revived = Vec::new();
         for key in keys {
             let row = objects::row(bucket.id, key);
             let now = view.get(row.family, &row.key)?;
@@ -291,9 +315,18 @@ impl Rewinder<'_, '_> {
             if self.needs_destroyed_key(then.as_ref())? {
                 self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
             } else {
+                match (&then, &now) {
+                    (Some(then), Some(now)) => {
+                        revived.extend(restrictions::objects::differences(&then.marks, &now.marks))
+                    }
+                    (Some(_), None) => revived.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags]),
+                    (None, _) => {}
+                }
                 changes.push((key, then));
             }
         }
+        restrictions::objects::restrict_revived(self.draft, account, name, &revived, self.rewind.target.at)?;
+
         let replicate = if self.rewind.is_guarded { Replicate::ByRules } else { Replicate::Never };
         let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.rewind.counts);
         write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {

@@ -5,10 +5,14 @@
 use super::{Decision, buckets, draft::Draft, identities, queues};
 use crate::{
     command::{BucketChange, Refusal},
-    copy, keys,
+    copy,
+    format::V15,
+    keys,
     lifecycle::Lifecycle,
     named_key::KeyState,
     record::BucketId,
+    restrictions::{Item, ItemKind, Paused},
+    unsent,
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeSet, time::Duration};
@@ -17,7 +21,19 @@ use std::{collections::BTreeSet, time::Duration};
 pub(super) fn hold_all(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {
     queues::restart_retention(draft, account)?;
     pause_rules(draft, account)?;
+    pause_key_deletions(draft, account)?;
     restart_key_deletions(draft, account, day_ms)
+}
+
+fn pause_key_deletions(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    for id in keys::named_keys::ids(draft.view(), account)? {
+        let state = draft.get(&keys::named_keys::key(account, id))?.map(|key| key.state);
+        if draft.cell_format >= V15 && matches!(state, Some(KeyState::PendingDeletion(_))) {
+            let item = Item::new(ItemKind::KeyDeletion, id.0);
+            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+        }
+    }
+    Ok(())
 }
 
 /// Starts the waiting period again for each named key that is pending deletion. No deletion becomes earlier.
@@ -40,19 +56,20 @@ pub(super) fn restart_key_deletions(draft: &mut Draft<'_>, account: AccountId, d
 
 /// Pauses every enabled lifecycle rule of an account.
 pub(super) fn pause_rules(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    for (_, bucket) in copy::buckets(draft.view(), account)? {
-        if let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket.id))? {
-            let paused = lifecycle.revived(None);
-            set_rules(draft, bucket.id, Lifecycle { paused, ..lifecycle })?;
-        }
-    }
-    Ok(())
+    copy::buckets(draft.view(), account)?.into_iter().try_for_each(|(_, bucket)| pause_rules_of(draft, bucket.id))
+}
+
+pub(super) fn pause_rules_of(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
+    let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
+    let paused = lifecycle.revived(None);
+    set_rules(draft, bucket, Lifecycle { paused, ..lifecycle })
 }
 
 /// Resumes the paused rules of an account, or of one of its buckets.
 pub(super) fn confirm_rules(draft: &mut Draft<'_>, account: AccountId, only: Option<&str>) -> Decision<()> {
     let mut all = copy::buckets(draft.view(), account)?;
-    all.retain(|(name, _)| only.is_none_or(|only| only == name));
+    // Unsent writes expire only if their bucket is named.
+    all.retain(|(name, _)| only.map_or(draft.cell_format < V15 || !unsent::is_hidden(name), |only| only == name));
     if only.is_some() && all.is_empty() {
         return Err(Refusal::NoSuchBucket.into());
     }

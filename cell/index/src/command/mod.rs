@@ -241,6 +241,7 @@ pub enum Command {
     // From here on: format 15.
     Recovery(RecoveryCommand),
     Restrict(AccountId, crate::restrictions::RestrictCommand),
+    Resend(AccountId, crate::resend::Resend),
 }
 
 impl Command {

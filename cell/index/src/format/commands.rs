@@ -70,7 +70,7 @@ fn of_identity_change(change: &IdentityChange) -> u8 {
         IdentityChange::Provider { .. } => V8,
         IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
         IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
-        IdentityChange::RevokeSession(_) => V15,
+        IdentityChange::RevokeSession(_) | IdentityChange::RevokeSessionAndLinks(_) => V15,
     }
 }
 
@@ -96,6 +96,7 @@ fn of_move(command: &MoveCommand) -> u8 {
         | MoveCommand::ProvenForget { .. }
         | MoveCommand::BeginSeries { .. }
         | MoveCommand::CreatePrivateKey(_) => V14,
+        MoveCommand::ChangeSource { .. } => V15,
     }
 }
 
@@ -108,7 +109,7 @@ impl Record for Envelope {
 
     fn version(&self) -> u8 {
         match &self.command {
-            Command::Recovery(_) | Command::Restrict(..) => V15,
+            Command::Recovery(_) | Command::Restrict(..) | Command::Resend(..) => V15,
             command if self.cause.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,

@@ -29,6 +29,7 @@ use super::{
     recovery::{FleetNotes, StoredTombstone},
     relocation::Ancestry,
     replication::{LatestJob, Replication, Status},
+    resend::Deliveries,
     residence::{AccountSecret, KeyRegion, PrivateKey, Residence},
     restrictions::{Paused, StoredRestriction, Withdrawn},
     sharing::{Deduplication, Savings, SharedBlob},
@@ -170,6 +171,7 @@ records! {
     Ancestry => "the ancestry of a blob",
     StoredRestriction => "a restriction",
     Paused => "a paused rule",
+    Deliveries => "the deliveries to a destination",
     Withdrawn => "withdrawn access";
 }
 

@@ -8,6 +8,7 @@ use crate::{
     manifest::Source,
     record::Segment,
     relocation::{Ancestry, Ranges},
+    resend::Deliveries,
     restrictions::{Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn},
 };
 use bulkhead_model::{
@@ -60,6 +61,10 @@ fn add_restrictions(lines: &mut Lines, account: AccountId) {
     lines.add("Restriction", &StoredRestriction(Subject::Grant { scope: "a".into(), what: "b".into() }, entry));
     lines.add("Paused", &Paused(item.clone()));
     lines.add("Withdrawn", &Withdrawn { item, original: Some("b".into()) });
+
+    let mut deliveries = Deliveries::default();
+    deliveries.add(Timestamp(1), Timestamp(2));
+    lines.add("Deliveries", &deliveries);
 
     let restrictions = Restrictions::from(vec![(Subject::Forgotten, entry)]);
     let merge = RestrictCommand::Merge(restrictions.clone());

@@ -5,16 +5,21 @@
 //! | `accounts` | `1c`, account, hash of the subject | `StoredRestriction` |
 //! | `accounts` | `1d`, account, hash of the item | `Paused` |
 //! | `accounts` | `1e`, account, hash of the item | `Withdrawn` |
+//! | `accounts` | `1f`, account, hash of a destination bucket | `Deliveries` |
 //! | `meta` | `27`, account | nothing: the directory may lack some restrictions |
 
 use super::{Row, accounts, meta, tags::AccountTag};
-use crate::restrictions::{Item, Paused, StoredRestriction, Withdrawn};
+use crate::{
+    resend::Deliveries,
+    restrictions::{Item, Paused, StoredRestriction, Withdrawn},
+};
 use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::record::{Record, append};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-pub const TAGS: [AccountTag; 3] = [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn];
+pub const TAGS: [AccountTag; 4] =
+    [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn, AccountTag::Deliveries];
 /// Prefix of the keys of `unreported`.
 pub const UNREPORTED: [u8; 1] = [0x27];
 
@@ -28,6 +33,10 @@ pub fn paused(account: AccountId, item: &Item) -> Row<Paused> {
 
 pub fn withdrawn(account: AccountId, item: &Item) -> Row<Withdrawn> {
     hashed(AccountTag::Withdrawn, account, item)
+}
+
+pub fn deliveries(account: AccountId, destination: &str) -> Row<Deliveries> {
+    hashed(AccountTag::Deliveries, account, &destination)
 }
 
 pub fn unreported(account: AccountId) -> Row<()> {

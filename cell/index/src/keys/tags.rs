@@ -71,6 +71,7 @@ tags! {
         Restriction = 28: ToTenant,
         Paused = 29: ToTenant,
         Withdrawn = 30: ToTenant,
+        Deliveries = 31: ToTenant,
     }
 }
 

@@ -1,7 +1,12 @@
 //! Walks all versions of an account that object lock may protect, a limited number at a time.
 
 use super::{BucketsQuery, From, Histories, Stored};
-use crate::{format, record::Object, version::VersionId, view::IndexView};
+use crate::{
+    format,
+    record::{Bucket, BucketId, Object},
+    version::VersionId,
+    view::IndexView,
+};
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Reader, StoreError};
 
@@ -22,10 +27,21 @@ pub fn walk<R: Reader>(
     max: usize,
     mut see: impl FnMut(&Object),
 ) -> Result<Option<Place>, StoreError> {
+    walk_buckets(view, account, |bucket| bucket.mode.object_lock.is_some(), after, max, |_, _, object| see(object))
+}
+
+/// The same for any selection of buckets. `see` also gets the object's bucket and key.
+pub fn walk_buckets<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    selects: impl Fn(&Bucket) -> bool,
+    after: Option<&Place>,
+    max: usize,
+    mut see: impl FnMut(BucketId, &str, &Object),
+) -> Result<Option<Place>, StoreError> {
     let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
     let (mut buckets, mut versions) = (view.list_buckets(account, &query)?.buckets, 0);
-    buckets
-        .retain(|(name, bucket)| bucket.mode.object_lock.is_some() && after.is_none_or(|after| *name >= after.bucket));
+    buckets.retain(|(name, bucket)| selects(bucket) && after.is_none_or(|after| *name >= after.bucket));
     for (name, bucket) in buckets {
         let from = match after.filter(|after| after.bucket == name) {
             Some(after) => From::AfterVersion(&after.key, after.version),
@@ -36,7 +52,7 @@ pub fn walk<R: Reader>(
             let version = match stored {
                 Stored::Current(value) | Stored::Old(_, value) => {
                     let object: Object = format::decode(value)?;
-                    see(&object);
+                    see(bucket.id, key, &object);
                     object.version().id
                 }
                 Stored::Marker(version) => version.id,

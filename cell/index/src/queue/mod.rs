@@ -5,6 +5,7 @@
 //!
 //! Queues and topics are created and changed like users, through [`IdentityChange`](crate::identity::IdentityChange).
 
+pub mod blocked;
 pub mod command;
 pub mod read;
 pub mod topic;

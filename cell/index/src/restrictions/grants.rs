@@ -13,7 +13,8 @@ use crate::{
     identity::{Identity, IdentityKind, IdentityProvider, ManagedPolicy, NamedPolicy, UserKey},
     keys,
     named_key::{KeyState, NamedKey},
-    queue::{Queue, topic::Topic},
+    notification::Notifications,
+    queue::{Queue, blocked, topic::Topic},
     replication::Replication,
     version::Tags,
 };
@@ -21,12 +22,16 @@ use bulkhead_model::{
     AccountId,
     restrictions::{Restrictions, Subject},
 };
-use bulkhead_replica::StoreError;
+use bulkhead_replica::{StoreError, record::append};
 use bytes::Bytes;
+use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
+const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
+/// Follows an identity's id in the scope of the tags that it has gained.
+pub const TAGS_SCOPE: &str = " tags";
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
@@ -91,11 +96,19 @@ impl Filter {
             ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
             ItemKind::Replication => edit(&stored, |replication: &mut Replication| {
                 for rule in replication.rules.iter_mut().filter(|rule| rule.is_enabled) {
-                    rule.is_enabled = self.is_current(&scope("bucket"), format!("replica {}", rule.destination.bucket));
+                    rule.is_enabled = self.is_current(
+                        &scope("bucket"),
+                        format!("replica {} {}", rule.destination.bucket, digest(&rule.filter)),
+                    );
                 }
             })?,
+            ItemKind::Notifications => edit(&stored, |Notifications(rules): &mut Notifications| {
+                rules.retain(|rule| {
+                    self.is_current(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
+                });
+            })?,
             ItemKind::AccessKey => edit(&stored, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?,
-            ItemKind::Lifecycle => None,
+            ItemKind::Lifecycle | ItemKind::ObjectAcls | ItemKind::ObjectTags | ItemKind::KeyDeletion => None,
         };
         Ok(changed.or(value))
     }
@@ -108,6 +121,8 @@ impl Filter {
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
         let denied_before = denials_of(rows, account, &identity)?;
+        let tags = identity.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let lacks_tag = !self.missing_denials(&format!("{id}{TAGS_SCOPE}"), tags).is_empty();
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups.retain(|name| self.keeps(&id, format!("group {name}")));
@@ -120,6 +135,8 @@ impl Filter {
         // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
         let present = denials_of(rows, account, &identity)?;
         let mut missing: BTreeSet<_> = denied_before.into_iter().filter(|one| !present.contains(one)).collect();
+        // A tag can grant access as well as deny it, so it is not added.
+        missing.extend((lacks_tag && !present.iter().any(|one| one == DENY_ALL)).then(|| DENY_ALL.to_owned()));
         missing.extend(self.missing_denials(&id, present));
         if !missing.is_empty() {
             let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
@@ -169,6 +186,13 @@ impl Filter {
     }
 
     fn policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
+        let mut blocked: Vec<_> = blocked::sources(attributes).map(str::to_owned).collect();
+        let missing = self.missing_denials(&format!("{scope} sources"), blocked.clone());
+        if !missing.is_empty() {
+            blocked.extend(missing);
+            blocked::set(attributes, &blocked);
+        }
+
         let stored = attributes.iter().find(|(name, _)| name == "Policy");
         let before = stored.map(|(_, policy)| policy.clone()).unwrap_or_default();
         let mut after = before.clone();
@@ -249,6 +273,10 @@ fn denials_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Resu
         }
     }
     Ok(denials)
+}
+
+fn digest(rule: &impl Serialize) -> String {
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append(rule, Vec::new())))
 }
 
 /// Returns the new value of a row, or `None` if `change` leaves it as it is.

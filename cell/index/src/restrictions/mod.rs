@@ -10,6 +10,7 @@ pub(crate) mod withdrawals;
 use crate::{
     keys::{self, accounts, tags::AccountTag, within},
     queue::{Queue, read::rows},
+    record::BucketId,
 };
 use bulkhead_model::{
     AccountId,
@@ -32,6 +33,9 @@ pub enum RestrictCommand {
     Confirm {
         bucket: Option<String>,
         restores_access: bool,
+    },
+    ResumeObjectAccess {
+        bucket: Option<String>,
     },
 }
 
@@ -60,6 +64,11 @@ pub enum ItemKind {
     Replication,
     Lifecycle,
     AccessKey,
+    Notifications,
+    /// The ACLs of all objects in a bucket. This kind and the following ones have no row, and can only be paused.
+    ObjectAcls,
+    ObjectTags,
+    KeyDeletion,
 }
 
 impl Item {
@@ -69,6 +78,15 @@ impl Item {
 
     pub fn is_webhook(&self) -> bool {
         self.kind == ItemKind::Queue && self.name.starts_with(Queue::WEBHOOK_PREFIX.as_bytes())
+    }
+
+    /// Whether the item is the expiry of the writes that a failover has left behind.
+    pub fn is_unsent(&self) -> bool {
+        self.kind == ItemKind::Lifecycle && crate::unsent::is_hidden(&String::from_utf8_lossy(&self.name))
+    }
+
+    pub fn is_object_access(&self) -> bool {
+        matches!(self.kind, ItemKind::ObjectAcls | ItemKind::ObjectTags)
     }
 
     /// Whether the item sends data out of the account.
@@ -102,8 +120,19 @@ pub fn paused(view: &dyn Reader, account: AccountId) -> Result<Vec<Item>, StoreE
     Ok(stored.into_iter().map(|(_, Paused(item))| item).collect())
 }
 
-pub fn is_paused(view: &dyn Reader, account: AccountId, kind: ItemKind, name: &str) -> Result<bool, StoreError> {
+pub fn is_paused(
+    view: &dyn Reader,
+    account: AccountId,
+    kind: ItemKind,
+    name: impl AsRef<[u8]>,
+) -> Result<bool, StoreError> {
     Ok(keys::restrictions::paused(account, &Item::new(kind, name)).get(view)?.is_some())
+}
+
+/// Whether the ACLs or the tags of a bucket's objects must grant nothing.
+pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Result<bool, StoreError> {
+    let Some(state) = keys::buckets::state(bucket).get(view)? else { return Ok(false) };
+    is_paused(view, state.owner, kind, state.name)
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

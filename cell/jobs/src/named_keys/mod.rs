@@ -15,6 +15,7 @@ use bulkhead_cell_index::{
     index::IndexHandle,
     keys::named_keys,
     named_key::{Deletion, NamedKey},
+    restrictions::{ItemKind, is_paused},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
@@ -85,6 +86,9 @@ impl KeepNamedKeys {
         }
         let (mut to_rotate, mut to_destroy) = (Vec::new(), Vec::new());
         for (_, key) in keys {
+            if is_paused(self.index.local().reader(), account, ItemKind::KeyDeletion, key.id.0)? {
+                continue;
+            }
             match plan::due(key, now, self.days.day()) {
                 Due::Nothing => {}
                 Due::Rotation => to_rotate.push(key.id),

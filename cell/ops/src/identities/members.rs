@@ -38,7 +38,7 @@ impl Edit<'_> {
     /// `AlreadyExists`, `LimitExceeded`, `Invalid`, `MalformedPolicy`
     pub fn create_role(&mut self, name: &str, path: &str, tags: Tags, role: Role) -> Result<Identity, OpError> {
         check_seconds(&role)?;
-        let role = Role { trust: self.trust(&role.trust)?, ..role };
+        let role = Role { trust: self.trust(&role.trust, "")?, ..role };
         self.create_with(IdentityKind::Role, name, path, tags, Some(role))
     }
 
@@ -120,12 +120,13 @@ impl Edit<'_> {
     /// # Errors
     /// `NoSuchEntity`, `MalformedPolicy`, `LimitExceeded`
     pub fn change_trust(&mut self, role: &str, document: &str) -> Result<(), OpError> {
-        let trust = self.trust(document)?;
+        let previous = self.view.identity(self.account, IdentityKind::Role, role)?.and_then(|role| role.role);
+        let trust = self.trust(document, &previous.map(|role| role.trust).unwrap_or_default())?;
         self.change_role(role, |role| role.trust = trust).map(drop)
     }
 
     /// The text to store of such a policy.
-    fn trust(&self, document: &str) -> Result<String, OpError> {
+    fn trust(&self, document: &str, previous: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
         fit([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
         let mut policy = Policy::of_trust(&document).map_err(malformed)?;
@@ -133,7 +134,7 @@ impl Edit<'_> {
             policy = super::policies::without_log_delivery(policy)?;
         }
         check_readable(&policy, self.format)?;
-        principals::to_store(self.view, &policy)
+        principals::to_store(self.view, &policy, previous, self.remote_ids)
     }
 
     /// Replaces these policies of roles by what clients read.
@@ -141,7 +142,7 @@ impl Edit<'_> {
     /// # Errors
     /// When the index cannot be read.
     pub fn show_trust<'i>(&self, identities: impl IntoIterator<Item = &'i mut Identity>) -> Result<(), OpError> {
-        let mut shown = Shown::new(self.view);
+        let mut shown = Shown::new(self.view).with_remote(self.remote_ids);
         for role in identities.into_iter().filter_map(|identity| identity.role.as_mut()) {
             role.trust = shown.policy(&role.trust)?;
         }

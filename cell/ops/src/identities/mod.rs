@@ -17,6 +17,8 @@ use super::{
     Caller, NodeContext, OpError,
     context::{replayed, unexpected},
     denial::PolicySource,
+    principals::RemoteIds,
+    queues::blocked,
 };
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
@@ -75,6 +77,7 @@ pub struct Edit<'v> {
     pub(super) format: u8,
     /// All nodes of the cell can open sessions that are sealed with the account's secret.
     moves_accounts: bool,
+    pub(super) remote_ids: &'v RemoteIds,
     pub(super) changes: Vec<IdentityChange>,
 }
 
@@ -87,7 +90,9 @@ pub async fn change<T>(
     caller: &Caller,
     decide: impl Fn(&mut Edit<'_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
+    let remote_ids = RemoteIds::default();
     for _ in 0..IDENTITY_CHANGE_TRIES {
+        remote_ids.look_up(cell, caller).await;
         let (done, command) = {
             let view = cell.view(caller).await?;
             let is_repeated = matches!(replayed(&view, caller)?, Some(Ok(_)));
@@ -101,9 +106,14 @@ pub async fn change<T>(
                 provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
                 format: cell.index.replica().version(),
                 moves_accounts: cell.moves_accounts(),
+                remote_ids: &remote_ids,
                 changes: Vec::new(),
             };
             let done = decide(&mut edit)?;
+            if !remote_ids.is_complete() {
+                continue;
+            }
+            blocked::update(cell, caller, &mut edit)?;
             let (account, changes) = (edit.account, edit.changes);
             if changes.is_empty() || is_repeated {
                 return Ok(done);

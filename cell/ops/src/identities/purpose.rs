@@ -94,7 +94,14 @@ impl Edit<'_> {
             Sharer::Session(parent) => {
                 let Session { key, expires, .. } = begin(parent.holder.clone())?;
                 // The issue time is inherited, so that a policy that revokes a session also revokes its links.
-                Session { key, expires, issued: Some(parent.issued()), person: None, ..parent.clone() }
+                Session {
+                    key,
+                    expires,
+                    issued: Some(parent.issued()),
+                    person: None,
+                    parent: Some(parent.key.clone()),
+                    ..parent.clone()
+                }
             }
         };
         self.limit_to_key_expiry(Session { purpose: Purpose::Share(object), ..session })

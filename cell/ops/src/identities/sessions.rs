@@ -58,9 +58,12 @@ pub struct Session {
     pub tags: SessionTags,
     #[serde(skip)]
     pub purpose: Purpose,
-    /// The [`WebIdentity::person`] who began this session or its chain of roles. Encoded last; older builds ignore it.
+    /// The [`WebIdentity::person`] who began this session or its chain of roles. Older builds ignore it.
     #[serde(skip)]
     pub person: Option<String>,
+    /// The session that has created this share link. Encoded last, after `person`.
+    #[serde(skip)]
+    pub(super) parent: Option<AccessKeyId>,
 }
 
 /// Whose rights the session has.
@@ -96,7 +99,19 @@ impl Session {
     /// A session with all of its holder's permissions and no attributes.
     fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: Holder) -> Self {
         let (tags, purpose) = (SessionTags::default(), Purpose::General);
-        Self { account, key, expires, holder, policy: None, web: None, issued: None, tags, purpose, person: None }
+        Self {
+            account,
+            key,
+            expires,
+            holder,
+            policy: None,
+            web: None,
+            issued: None,
+            tags,
+            purpose,
+            person: None,
+            parent: None,
+        }
     }
 
     /// The session of a token; `None` if this key has not sealed it.
@@ -116,8 +131,9 @@ impl Session {
         let (issued, rest) = take_if(!rest.is_empty(), rest)?;
         let (tags, rest) = take_if(*format >= FORMAT_WITH_TAGS, rest)?;
         let (purpose, rest) = take_if(*format >= FORMAT_WITH_PURPOSE, rest)?;
-        let (person, _) = take_if(!rest.is_empty(), rest)?;
-        Some(Self { policy, web, issued, tags, purpose, person, ..session })
+        let (person, rest) = take_if(!rest.is_empty(), rest)?;
+        let (parent, _) = take_if(purpose != Purpose::General && !rest.is_empty(), rest)?;
+        Some(Self { policy, web, issued, tags, purpose, person, parent, ..session })
     }
 
     /// When the token was issued. For a token of an older build this is the earliest possible time, so that revoking older sessions covers it.
@@ -134,6 +150,11 @@ impl Session {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
         if let Holder::Role { id, .. } = &self.holder
             && entry(Subject::RoleSessions(id.clone()))?.is_some_and(|entry| self.issued() <= entry.imposed)
+        {
+            return Ok(true);
+        }
+        if let Some(parent) = &self.parent
+            && entry(Subject::Links(parent.clone()))?.is_some()
         {
             return Ok(true);
         }
@@ -158,7 +179,9 @@ impl Session {
             (Some(policy), None) => [begun(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
             more => postcard::to_extend(&more, begun(FORMAT_WITH_WEB_IDENTITY)).expect(known),
         };
-        if self.person.is_some() {
+        if self.parent.is_some() {
+            bytes = postcard::to_extend(&(&self.person, &self.parent), bytes).expect(known);
+        } else if self.person.is_some() {
             bytes = postcard::to_extend(&self.person, bytes).expect(known);
         }
         BASE64.encode(cell_key.seal_bytes(rng, &bytes, BOUND))
@@ -195,7 +218,8 @@ impl Edit<'_> {
         if restrictions::of(self.view.reader(), self.account)?.revoked_sessions(self.time) >= max {
             return Err(IdentityError::LimitExceeded { what: "RevokedSessions", max }.into());
         }
-        self.changes.push(IdentityChange::RevokeSession(key));
+        let change = if is_sign_out { IdentityChange::RevokeSession } else { IdentityChange::RevokeSessionAndLinks };
+        self.changes.push(change(key));
         Ok(())
     }
 

@@ -73,7 +73,7 @@ impl Keys<'_, '_> {
     /// # Errors
     /// As [`Self::key`].
     pub fn policy(&self, name: &str) -> Result<String, OpError> {
-        Shown::new(self.edit.view).policy(&self.key(name)?.policy)
+        Shown::new(self.edit.view).with_remote(self.edit.remote_ids).policy(&self.key(name)?.policy)
     }
 
     /// Replaces the policy of a key. Unless `may_lock_out`, the new one must let the caller replace it again.
@@ -113,7 +113,7 @@ impl Keys<'_, '_> {
         }
         let policy = Policy::of_key(document).map_err(malformed)?;
         check_readable(&policy, self.edit.format)?;
-        key.policy = principals::to_store(self.edit.view, &policy)?;
+        key.policy = principals::to_store(self.edit.view, &policy, &key.policy, self.edit.remote_ids)?;
         match self.authorise(&self.caller, "kms:PutKeyPolicy", key) {
             Err(OpError::AccessDenied(_)) if may_lock_out => Ok(()),
             Err(OpError::AccessDenied(_)) => {

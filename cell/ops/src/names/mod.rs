@@ -11,6 +11,7 @@ use bulkhead_service::{
     env::Clock,
 };
 use http::{Method, StatusCode};
+use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 /// Why a name was not claimed.
@@ -73,6 +74,26 @@ impl Names {
             Ok(DestinationChecked { lacks_object_lock }) => Ok(lacks_object_lock),
             // The bucket does not exist yet, or an older build lacks this call. Each version is checked again when it is copied.
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
+            Err(error) => Err(reason(error)),
+        }
+    }
+
+    /// The unique ids of those users and roles of another cell's account that exist. `None` if the fleet has no such
+    /// account, or runs an older build.
+    ///
+    /// # Errors
+    /// Why the control plane gave no answer.
+    pub async fn principal_ids(
+        &self,
+        account: AccountId,
+        arns: &[String],
+        deadline: Instant,
+    ) -> Result<Option<BTreeMap<String, String>>, String> {
+        let timeout = deadline.saturating_duration_since(self.clock.now());
+        let path = format!("/v1/accounts/{account}/principals");
+        match self.control_plane.repeatable(Method::POST, &path, Some(&arns), timeout).await {
+            Ok(ids) => Ok(Some(ids)),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             Err(error) => Err(reason(error)),
         }
     }

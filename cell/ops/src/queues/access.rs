@@ -4,10 +4,10 @@ use crate::{
     Caller, NodeContext, OpError,
     identities::IdentityError,
     kms::access::permit,
-    principals::{self, Shown, malformed},
+    principals::{self, RemoteIds, Shown, malformed},
 };
 use bulkhead_cell_index::{
-    queue::{Queue, topic::Topic},
+    queue::{Queue, blocked, topic::Topic},
     version::Tags,
     view::IndexView,
 };
@@ -71,6 +71,14 @@ impl<'r> Resource<'r> {
     /// A queue or topic that does not exist. Listings use the name `*`.
     pub fn named(service: Service, name: &'r str) -> Self {
         Self { service, name, attributes: &[], tags: &[] }
+    }
+
+    pub(super) fn blocks(&self, service: Notifier, source: &str) -> bool {
+        blocked::contains(self.attributes, &source_name(service, source))
+    }
+
+    pub(super) fn decides_like(&self, other: &Self) -> bool {
+        stored(self.attributes) == stored(other.attributes) && self.tags == other.tags
     }
 
     fn policy(&self, caller: &Caller) -> Result<Option<Arc<Policy>>, OpError> {
@@ -147,14 +155,20 @@ pub fn authorise_link(
     to: Resource<'_>,
 ) -> Result<(), OpError> {
     let decision = decide_for_service(cell, caller, service, source, to)?;
-    if decision.is_explicit_deny() {
+    if decision.is_explicit_deny() || to.blocks(service, source) {
         let why = format!("The policy of {} denies {} to {} for {source}.", to.name, to.send_action(), service.name());
         return Err(OpError::AccessDenied(Some(why.into())));
     }
     if decision.allowed { Ok(()) } else { authorise(cell, caller, to.send_action(), to) }
 }
 
-fn decide_for_service(
+/// The name of a bucket or topic in a list of blocked sources.
+pub(super) fn source_name(service: Notifier, arn: &str) -> String {
+    let name = arn.rsplit(':').next().unwrap_or_default();
+    if service == Notifier::S3 { blocked::bucket(name) } else { blocked::topic(name) }
+}
+
+pub(super) fn decide_for_service(
     cell: &NodeContext,
     caller: &Caller,
     service: Notifier,
@@ -192,10 +206,13 @@ pub fn policy_to_store(view: &IndexView, service: Service, document: &str) -> Re
         });
     }
     let policy = Policy::of_messaging(document, service).map_err(malformed);
-    policy.and_then(|policy| principals::to_store(view, &policy)).map_err(|error| match error {
-        OpError::Identity(IdentityError::MalformedPolicy(message)) => OpError::Messaging { code, message },
-        other => other,
-    })
+    // Other accounts cannot use queues and topics, so their principals need no ids.
+    policy.and_then(|policy| principals::to_store(view, &policy, "", &RemoteIds::default())).map_err(
+        |error| match error {
+            OpError::Identity(IdentityError::MalformedPolicy(message)) => OpError::Messaging { code, message },
+            other => other,
+        },
+    )
 }
 
 /// The policy among the attributes of a queue or topic, as clients read it.

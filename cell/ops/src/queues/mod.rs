@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod attributes;
+pub(crate) mod blocked;
 pub mod content;
 pub mod render;
 mod wait;

@@ -11,7 +11,7 @@ use crate::{
 };
 use bulkhead_cell_index::{
     keys::queues,
-    queue::{DeadLetters, Queue, read},
+    queue::{DeadLetters, Queue, blocked, read},
     version::Tags,
     view::IndexView,
 };
@@ -41,6 +41,8 @@ impl Sqs<'_> {
         let queue = self.authorised(&view, name)?;
         let is_wanted = |name: &str| wanted.iter().any(|wanted| wanted == name || wanted == "All");
         let mut found = settings(&queue);
+        let sources = found.remove(blocked::ATTRIBUTE).unwrap_or_default();
+        found.extend(wanted.iter().find(|name| *name == blocked::ATTRIBUTE).map(|name| (name.clone(), sources)));
         found.extend(access::shown_policy(&view, &queue.attributes)?.map(|policy| (POLICY.to_owned(), policy)));
         found.insert("QueueArn".into(), self.arn(name));
         found.insert("CreatedTimestamp".into(), queue.created.seconds().to_string());

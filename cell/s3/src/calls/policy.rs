@@ -34,10 +34,12 @@ pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
     let policy = read(&cx.document, &cx.bucket())?;
     // The permission is checked before the caller learns how the bucket is set up.
     let access = bucket_settings(cx, Call::PutBucketPolicy).await?.access;
-    let stored = principals::stored(cx.cell(), &cx.caller()?, &policy).await.map_err(|error| match error {
-        OpError::Identity(IdentityError::MalformedPolicy(why)) => Error::new(Code::MalformedPolicy, why),
-        other => other.into(),
-    })?;
+    let previous = access.policy.as_deref().unwrap_or_default();
+    let stored =
+        principals::stored(cx.cell(), &cx.caller()?, &policy, previous).await.map_err(|error| match error {
+            OpError::Identity(IdentityError::MalformedPolicy(why)) => Error::new(Code::MalformedPolicy, why),
+            other => other.into(),
+        })?;
     // A node that cannot read the policy would refuse every request to the bucket.
     if policy.names_log_delivery() && cx.cell().index.replica().version() < FORMAT_OF_LOGGING {
         let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";

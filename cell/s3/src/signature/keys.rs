@@ -117,6 +117,7 @@ impl Keys {
         let signer = match kept {
             Some(signer) => signer,
             None => {
+                let before = self.index.local();
                 let Some(found) = self.look_up(&key, deadline).await? else {
                     return Err(match account {
                         Some(account) if !self.serves(account) => Error::new(Code::AccessDenied, OF_ANOTHER_CELL),
@@ -125,7 +126,10 @@ impl Keys {
                 };
                 let found = Arc::new(found);
                 self.may_ask(&key, found.credential.account, time)?;
-                keep(&mut self.recent.lock(), key.clone(), Arc::clone(&found), now);
+                // A copy may lack revocations.
+                if !before.is_withheld(found.credential.account).map_err(OpError::from)? {
+                    keep(&mut self.recent.lock(), key.clone(), Arc::clone(&found), now);
+                }
                 found
             }
         };

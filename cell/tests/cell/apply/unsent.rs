@@ -14,7 +14,9 @@ use bulkhead_cell_index::{
     lifecycle::{Day, Subject},
     record::{BucketId, Layout, Object, Settings},
     replication::{Received, ReplicationCommand},
-    residence, rewind,
+    residence,
+    restrictions::RestrictCommand,
+    rewind,
     testing::{START, World, account, audit, delete, etag},
     unsent::{self, Kept, Origin},
     version::{Marks, Retention, RetentionMode, VersionName},
@@ -180,7 +182,7 @@ fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_acco
 }
 
 #[test]
-fn a_kept_version_is_hidden_and_expires_after_thirty_days_unless_it_is_locked() {
+fn a_kept_version_is_hidden_and_expires_once_confirmed_unless_it_is_locked() {
     let (mut old, mut home) = (World::new(), World::new());
     let first = locked_bucket(&mut old, "one", 1);
     let object = write(&mut old, first, "k", 1);
@@ -198,6 +200,10 @@ fn a_kept_version_is_hidden_and_expires_after_thirty_days_unless_it_is_locked() 
     assert_eq!(holdings::buckets(&home.store, "", 10).expect("memory"), []);
     assert_eq!(rewind::next_bucket(&home.store, account(1), "").expect("memory"), None);
 
+    for named in [None, Some(name)] {
+        assert!(!home.view().lifecycle(bucket).expect("memory").expect("it has a rule").paused.is_empty());
+        home.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: named, restores_access: false }));
+    }
     let rules = home.view().lifecycle(bucket).expect("memory").expect("it has a rule");
     let stored = current(&home, bucket, &ids[0]).expect("it is kept");
     let due = rules.expiry(&Subject { key: &ids[0], len: 9, tags: &[] }, stored.modified, Day::default());

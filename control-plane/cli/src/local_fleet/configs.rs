@@ -238,12 +238,12 @@ pub fn is_uncertified(layout: &Layout) -> bool {
     config.and_then(|config| config.get("certification")?.get("waived")?.as_bool()).unwrap_or(false)
 }
 
-/// How many days a deleted account can be undeleted. An existing fleet keeps its value, even if unset, because scripts may rely on it.
+/// How many days a deleted account can be undeleted. An existing fleet keeps its value, or the earlier default of 0, because scripts may rely on it.
 fn restore_days(layout: &Layout) -> Option<i64> {
     let new = i64::try_from(RESTORE_DAYS).ok();
     let Ok(text) = fs::read_to_string(layout.file("control-plane.toml")) else { return new };
     let Ok(known) = text.parse::<toml::Table>() else { return new };
-    known.get("restore_days").and_then(|days| days.as_integer().or(new))
+    known.get("restore_days").map_or(Some(0), |days| days.as_integer().or(new))
 }
 
 /// Whether processes may speak plain HTTP on other addresses than loopback: those are in networks of this machine.

@@ -86,10 +86,21 @@ impl Logout {
         let store = Store::require()?;
         let mut locked = store.lock().await?;
         let is_selected = |url: &ConsoleUrl| self.console.as_ref().is_none_or(|selected| selected == url);
-        let tenants = locked.logins.tenants.extract_if(.., |login| is_selected(&login.console.url)).count();
+        let tenants: Vec<_> = locked.logins.tenants.extract_if(.., |login| is_selected(&login.console.url)).collect();
         let operator = locked.logins.operator.take_if(|login| is_selected(&login.console.url));
         locked.save()?;
-        Ok(Output::done(match tenants + usize::from(operator.is_some()) {
+
+        let mut revocations = Vec::new();
+        for login in tenants {
+            revocations.push(login.credentials.revoke(login.console, Env::system().clock.wall()).await);
+        }
+        if let Some(login) = operator {
+            revocations.push(operator::revoke(login).await);
+        }
+        for error in revocations.iter().filter_map(|result| result.as_ref().err()) {
+            eprintln!("Warning: a session stays valid until it expires: {error}");
+        }
+        Ok(Output::done(match revocations.len() {
             0 => "There is no saved login to remove.".to_owned(),
             removed => format!("Removed {} from this machine.", count(removed, "login")),
         }))

@@ -1,7 +1,7 @@
 //! An operator's login: obtains a session, and sends later commands through the console that issued it.
 
 use super::{
-    console::Console,
+    console::{Console, post_request, refusal},
     provider::Tokens,
     store::{OperatorLogin, Store},
 };
@@ -13,7 +13,7 @@ use bulkhead_service::{
     client::{Body, Client, ClientError, Transport},
 };
 use futures::future::BoxFuture;
-use http::{Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode, header::AUTHORIZATION};
 use std::{
     path::PathBuf,
     sync::{Arc, Once},
@@ -44,6 +44,22 @@ pub(super) async fn log_in(
         );
     }
     Ok(output)
+}
+
+pub(super) async fn revoke(OperatorLogin { console, session }: OperatorLogin) -> Result<(), CliError> {
+    let mut request = post_request("application/json", String::new());
+    let bearer = HeaderValue::try_from(format!("Bearer {}", session.token));
+    request.headers_mut().insert(AUTHORIZATION, bearer.map_err(|error| CliError::Refused(error.to_string()))?);
+
+    let console = console.connect()?;
+    let error = match console.call(&format!("{FORWARDER}/v1/sessions/sign-out"), request).await {
+        Ok(response) if response.status().is_success() || response.status() == StatusCode::UNAUTHORIZED => {
+            return Ok(());
+        }
+        Ok(response) => refusal(&response),
+        Err(error) => error,
+    };
+    Err(console.failure("revoke it", &error))
 }
 
 #[derive(serde::Serialize)]

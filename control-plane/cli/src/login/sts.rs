@@ -1,9 +1,11 @@
-//! The STS actions that take an ID token, sent through the console.
+//! The STS actions of a login, sent through the console.
 
-use super::console::{Console, post_request, refusal};
+use super::console::{Console, ConsoleAddress, post_request, refusal};
+use crate::CliError;
+use bulkhead_control_plane::s3::Signer;
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
 use bulkhead_service::client::ClientError;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue, Method, header::HOST};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -30,6 +32,24 @@ impl RoleCredentials {
     pub fn are_valid_for(&self, time: Duration, now: Timestamp) -> bool {
         let needed = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(now.0) + time;
         OffsetDateTime::parse(&self.expiration, &Rfc3339).is_ok_and(|expires| needed < expires)
+    }
+
+    pub async fn revoke(self, console: ConsoleAddress, now: Timestamp) -> Result<(), CliError> {
+        if !self.are_valid_for(Duration::ZERO, now) {
+            return Ok(());
+        }
+        let Self { access_key_id, secret_access_key, session_token, .. } = self;
+        let signer = Signer { region: "us-east-1".into(), access_key_id, secret_access_key };
+        let form = "Action=RevokeSession&Version=2011-06-15";
+        // The console forwards requests with this host.
+        let headers = [("host", "console.invalid".to_owned()), ("x-amz-security-token", session_token)];
+
+        let console = console.connect()?;
+        let failed = |error| console.failure("revoke it", &error);
+        let mut signed =
+            signer.sign_for("sts", (&Method::POST, "/", ""), &headers, form.as_bytes(), now).map_err(failed)?;
+        signed.remove(HOST);
+        send(&console, form.into(), signed).await.map(drop).map_err(failed)
     }
 }
 
@@ -80,19 +100,26 @@ impl Sts<'_> {
             .extend_pairs([("WebIdentityToken", self.id_token), ("RoleSessionName", self.session_name)])
             .extend_pairs(parameters)
             .finish();
-        let mut request = post_request("application/x-www-form-urlencoded", form);
-        request.headers_mut().insert("x-console-target", HeaderValue::from_static("/"));
-        let response = self.console.call("/api/s3", request).await?;
-        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
-        if status.is_success() {
-            let document = quick_xml::de::from_str::<Document<ActionResult<T>>>(&text);
-            return Ok(document.map_err(|error| ClientError::Malformed(error.to_string()))?.content.value);
-        }
-        Err(match quick_xml::de::from_str::<Document<ErrorDetails>>(&text) {
-            Ok(Document { content }) => {
-                ClientError::Refused { status, error: ApiError::new(&content.code, content.message) }
-            }
-            Err(_) => refusal(&response),
-        })
+        let text = send(self.console, form, HeaderMap::new()).await?;
+        let document = quick_xml::de::from_str::<Document<ActionResult<T>>>(&text);
+        Ok(document.map_err(|error| ClientError::Malformed(error.to_string()))?.content.value)
     }
+}
+
+async fn send(console: &Console, form: String, headers: HeaderMap) -> Result<String, ClientError> {
+    let mut request = post_request("application/x-www-form-urlencoded", form);
+    request.headers_mut().extend(headers);
+    request.headers_mut().insert("x-console-target", HeaderValue::from_static("/"));
+    let response = console.call("/api/s3", request).await?;
+    let status = response.status();
+    let text = String::from_utf8_lossy(response.body());
+    if status.is_success() {
+        return Ok(text.into_owned());
+    }
+    Err(match quick_xml::de::from_str::<Document<ErrorDetails>>(&text) {
+        Ok(Document { content }) => {
+            ClientError::Refused { status, error: ApiError::new(&content.code, content.message) }
+        }
+        Err(_) => refusal(&response),
+    })
 }

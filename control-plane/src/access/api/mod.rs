@@ -13,6 +13,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REQUESTS, requests::find)
         .add(endpoints::AUDIT, audit::list)
         .add(endpoints::CREATE_SESSION, sessions::create)
+        .add(endpoints::SIGN_OUT, sessions::sign_out)
         .add(endpoints::CREATE_TOKEN, tokens::create)
         .add(endpoints::LIST_TOKENS, tokens::list)
         .add(endpoints::REVOKE_TOKEN, tokens::revoke)

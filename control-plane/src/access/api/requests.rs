@@ -8,10 +8,10 @@ use crate::{
         extract::Params,
         names, periods,
     },
-    limits::CELLS_SEARCHED_AT_ONCE,
+    limits::{CELLS_SEARCHED_AT_ONCE, OPERATIONS_KEPT},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::CellState;
+use bulkhead_api::{CellState, OperationKind};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::audit::{FindChanges, FoundChanges},
@@ -52,6 +52,19 @@ pub async fn find(
     for (id, record) in gone.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
         let (state, since) = (cell::name(&record.state), cell::time(record.since));
         all.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
+    }
+    for (_, operation) in read::operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {
+        let ended = operation.steps.last().map_or(operation.began, |step| step.at);
+        if operation.kind == OperationKind::ReplaceNode
+            && searched_from <= Some(ended)
+            && running.iter().any(|(id, _)| id.as_str() == operation.target)
+        {
+            all.gaps.push(format!(
+                "a node of cell {} was replaced at {}, and its entries are lost",
+                operation.target,
+                cell::time(ended)
+            ));
+        }
     }
     Ok(Json(all))
 }

@@ -1,10 +1,18 @@
-//! `/v1/sessions`: exchanges an API token or an ID token for a session. The handler authenticates the caller itself.
+//! `/v1/sessions`: exchanges an API token or an ID token for a session, and revokes sessions.
 
 use crate::{
+    accounts::command::MergeRestrictions,
     context::Context,
-    directory::format::V12,
-    http::{access::Gatekeeper, error::Failure},
-    limits::sessions::{SIGN_IN_BYTES_MAX, SIGN_IN_TIMEOUT},
+    directory::{
+        format::{V12, V13},
+        read,
+    },
+    http::{
+        access::{Gatekeeper, bearer},
+        error::Failure,
+        sessions,
+    },
+    limits::sessions::{REVOKED_SESSIONS_MAX, SIGN_IN_BYTES_MAX, SIGN_IN_TIMEOUT},
 };
 use axum::{
     Extension, Json,
@@ -12,10 +20,12 @@ use axum::{
     extract::State,
 };
 use bulkhead_api::{CreateSession, CreatedSession};
+use bulkhead_model::restrictions::{Restrictions, Subject};
 use http::{HeaderMap, StatusCode, header};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
+/// Authenticates the caller itself.
 pub async fn create(
     State(cx): State<Context>,
     Extension(gatekeeper): Extension<Arc<Gatekeeper>>,
@@ -36,6 +46,30 @@ pub async fn create(
     }
     tracing::info!(who = session.name, role = %session.role, "an operator signed in");
     Ok((StatusCode::CREATED, Json(session)))
+}
+
+pub async fn sign_out(State(cx): State<Context>, headers: HeaderMap) -> Result<StatusCode, Failure> {
+    let token = bearer(&headers)?;
+    if !token.starts_with(sessions::PREFIX) {
+        return Err(Failure::invalid("this token is not a session; use `bulkhead token revoke`"));
+    }
+    revoke(&cx, sessions::revocation(token), REVOKED_SESSIONS_MAX / 2).await
+}
+
+/// Fails if `max` sessions are revoked already.
+pub(super) async fn revoke(cx: &Context, subject: Subject, max: usize) -> Result<StatusCode, Failure> {
+    if !cx.directory.reads(V13).await {
+        return Err(Failure::unavailable("sessions cannot be revoked until the upgrade is finished"));
+    }
+    let now = cx.env.clock.wall();
+    if read::restrictions(&cx.directory.view().await?, None)?.revoked_sessions(now) >= max {
+        return Err(Failure::conflict(format!("at most {max} sessions can be revoked in eight days")));
+    }
+
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(subject, now);
+    cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn read(body: Body, deadline: Instant) -> Result<CreateSession, Failure> {

@@ -7,7 +7,9 @@ use crate::{
         access::{FIRST_TOKEN, digest},
         error::{Failure, Reply},
         extract::Body,
+        sessions::sso::PERSON,
     },
+    limits::sessions::REVOKED_SESSIONS_MAX,
     secrets,
 };
 use axum::{
@@ -15,7 +17,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_api::{CreateToken, CreatedToken, Role, Token};
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, restrictions::Subject};
 use http::StatusCode;
 
 pub async fn create(
@@ -62,6 +64,9 @@ pub async fn revoke(
     Extension(first): Extension<FirstToken>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
+    if name.starts_with(PERSON) {
+        return super::sessions::revoke(&cx, Subject::Operator(name), REVOKED_SESSIONS_MAX).await;
+    }
     let command = match name.as_str() {
         FIRST_TOKEN if crate::directory::caller::name() == FIRST_TOKEN => {
             return Err(Failure::conflict(

@@ -7,6 +7,7 @@ pub mod deletions;
 pub mod identities;
 pub mod keys;
 mod listing;
+mod principals;
 pub mod reservations;
 
 use super::{
@@ -45,6 +46,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CREATE, create)
         .add(endpoints::LIST, listing::list)
+        .add(endpoints::PRINCIPAL_IDS, principals::ids)
         .add(endpoints::SHOW, show)
         .add(endpoints::URLS, list_urls)
         .add(endpoints::EXPLAIN, explain)

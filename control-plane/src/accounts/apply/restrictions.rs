@@ -13,6 +13,7 @@ use crate::{
         rules::account::is_settled,
     },
 };
+use bulkhead_api::Role;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::AccountState,
@@ -72,8 +73,19 @@ fn restrict_account(
 }
 
 fn revoke_tokens(set: &mut ChangeSet<'_>, restrictions: &Restrictions) -> Result<(), StoreError> {
-    for (name, token) in read::tokens(set.view)? {
-        if restrictions.get(&Subject::Token(token.digest)).is_some() {
+    // A token that was valid again after a recovery may have been used to create others.
+    let tokens = read::tokens(set.view)?;
+    let mut revived = Vec::new();
+    for (subject, entry) in restrictions.entries() {
+        if let Subject::Token(digest) = subject
+            && tokens.iter().any(|(_, token)| token.digest == *digest && token.role == Role::Admin)
+        {
+            revived.push(entry.imposed);
+        }
+    }
+
+    for (name, token) in tokens {
+        if restrictions.get(&Subject::Token(token.digest)).is_some() || revived.iter().any(|at| *at < token.created) {
             set.delete_token(&name)?;
         }
     }

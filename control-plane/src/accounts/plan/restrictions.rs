@@ -5,7 +5,10 @@ use crate::{
     cell_client::{CellError, Cells},
     directory::{Directory, DirectoryError, format::V13, read},
 };
-use bulkhead_model::{AccountId, CellId, restrictions::Restrictions};
+use bulkhead_model::{
+    AccountId, CellId, Timestamp,
+    restrictions::{Restrictions, Subject},
+};
 
 /// Merges the restrictions that were found in the cell `source` or in a backup, and returns all that are known.
 pub async fn import(
@@ -59,6 +62,21 @@ pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, c
     // This tells the cell that the directory has them.
     if directory.replica().version() >= V13 {
         cells.merge_restrictions(cell, account, &merged).await?;
+    }
+    Ok(())
+}
+
+/// Has the sources of an account's replicas repeat what they have delivered `since` a time.
+pub async fn record_loss(
+    directory: &Directory,
+    account: AccountId,
+    since: Timestamp,
+    now: Timestamp,
+) -> Result<(), DirectoryError> {
+    if directory.replica().version() >= V13 {
+        let mut restrictions = Restrictions::default();
+        restrictions.impose(Subject::LostReplicas(since), now);
+        directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery: false }).await?;
     }
     Ok(())
 }

@@ -14,7 +14,10 @@ use crate::{
         standbys::{command::StandbyCommand, plan::names},
     },
 };
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::cell::UncheckedAccount};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::cell::{IndexRecovery, UncheckedAccount},
+};
 use bulkhead_moves::{
     Event, Link, Move, Order, Presence, Step,
     call::{Call, Failure, Holdings, Status, Terms},
@@ -253,8 +256,9 @@ pub async fn serve(
     cell: &CellId,
     account: AccountId,
     epoch: Epoch,
-    recovered_at: Timestamp,
+    recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
+    restrictions::record_loss(&cx.directory, account, recovery.last_change, recovery.at).await?;
     restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?;
     let link = link(cx, cell, account).await?;
     let held_keys = match link.status().await?.presence {
@@ -280,5 +284,5 @@ pub async fn serve(
 
     let held = link.call(&Call::Holdings).await?;
     names::adopt(cx, cell, &held).await?;
-    Ok(names::release(cx, &link, held, (last_claim, recovered_at)).await?)
+    Ok(names::release(cx, &link, held, (last_claim, recovery.at)).await?)
 }

@@ -25,10 +25,10 @@ use crate::{
         Directory, DirectoryError,
         command::{Command, Refusal},
         read,
-        record::Cell,
+        record::{Cell, gone::Rescue},
         rules::cell,
     },
-    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
+    limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND, standbys::WRITTEN_OFF_REMOVAL},
     provision::{
         ProvisionError, Provisioner,
         certifications::Attempt,
@@ -316,7 +316,18 @@ impl CellKeeper {
     /// Why the cell's nodes must not be removed: one that answers belongs to another fleet, or holds accounts. The directory knows of none there, so it has
     /// forgotten them.
     async fn is_needed(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
+        let rescue = read::written_off_cell(&self.directory.local_view(), id)?.map(|known| known.rescue);
+        let rescue = rescue.as_ref();
         let started = self.provisioner.nodes.known_nodes()?;
+        // The node of a host that has just returned may still be starting.
+        let has_late_host = self.provisioner.hosts().is_some()
+            && started.iter().any(|(known, _)| known == id)
+            && self.env.clock.wall() > cell.since.plus(WRITTEN_OFF_REMOVAL);
+        if matches!(rescue, Some(Rescue::Running(_))) || rescue == Some(&Rescue::Waiting) && has_late_host {
+            return Ok(Some(format!(
+                "some nodes may have writes to save; to give those up, run `bulkhead cell write-off {id} --discard-writes`"
+            )));
+        }
         let started = started.into_iter().filter(|(known, _)| known == id).map(|(_, node)| node);
         let nodes: BTreeMap<SocketAddr, CellNode> =
             started.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
@@ -325,6 +336,11 @@ impl CellKeeper {
             // A node that was never in a group holds nothing.
             if !status.as_ref().is_ok_and(|status| status.cell == *id && !status.members.is_empty()) {
                 return status.err().filter(CellError::is_of_another_fleet).map(|error| error.to_string());
+            }
+            if let Some(rescue) = rescue {
+                let has_data = status.is_ok_and(|status| !status.wiped && status.applied > 0);
+                let why = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
+                return (has_data && *rescue != Rescue::Ended && cell.nodes.contains(&node)).then_some(why);
             }
             let held = self.cells.accounts_at(id, node.admin).await.and_then(|held| self.not_written_off(held));
             match held {

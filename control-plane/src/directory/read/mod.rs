@@ -13,7 +13,7 @@ use super::{
         Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
         Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
-        gone::{StoredRestrictions, WrittenOff},
+        gone::{StoredRestrictions, WrittenOff, WrittenOffCell},
         lost_node::LostNode,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
@@ -270,4 +270,12 @@ pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
 pub fn restrictions(view: &dyn Reader, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
     let stored = get(view, keys::META, &keys::restrictions(account))?;
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
+}
+
+pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {
+    get(view, keys::META, &keys::written_off_cell(cell))
+}
+
+pub fn written_off_cells(view: &dyn Reader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
+    within(view, keys::WRITTEN_OFF_CELLS, |rest| text_id("a written-off cell", rest))
 }

@@ -1,5 +1,6 @@
 //! Accounts that were deleted and can be undeleted, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
+use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, Timestamp, restrictions::Restrictions, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
 
@@ -27,3 +28,21 @@ pub struct StoredRestrictions(pub Restrictions);
 /// The account that had a bucket name when its cell was written off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReservedName(pub AccountId);
+
+/// The nodes of a written-off cell may only have been disconnected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrittenOffCell {
+    pub nodes: Vec<CellNode>,
+    pub rescue: Rescue,
+}
+
+/// The progress of saving the writes of a written-off cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rescue {
+    /// No node with data responds.
+    Waiting,
+    /// With the current step or obstacle.
+    Running(String),
+    /// The writes were saved or given up.
+    Ended,
+}

@@ -1,6 +1,6 @@
 //! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an ID token.
 //!
-//! A session token is `session:PAYLOAD.MAC`. Nothing is stored, so every node can issue and check sessions without a
+//! A session token is `session:PAYLOAD.MAC`. Only revocations are stored, so every node can issue and check sessions without a
 //! quorum. The payload records why the session was granted, and that reason is checked again on every request.
 
 pub mod sso;
@@ -9,7 +9,10 @@ use super::error::Failure;
 use crate::directory::caller::Caller;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_api::{CreatedSession, Role};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{
+    Timestamp,
+    restrictions::{Restrictions, Subject},
+};
 use bulkhead_oidc::{AllowedHosts, TokenError, Verifier};
 use bulkhead_service::{Env, auth::Token, env::Clock};
 use ring::hmac::{self, HMAC_SHA256};
@@ -28,6 +31,9 @@ struct Payload {
     role: Role,
     expires: Timestamp,
     grant: Grant,
+    /// Zero in the sessions of older builds.
+    #[serde(default)]
+    issued: Timestamp,
 }
 
 /// The reason why a session has its role.
@@ -94,12 +100,19 @@ impl Sessions {
     pub fn caller(
         &self,
         token: &str,
+        revocations: &Restrictions,
         digest_of: impl FnOnce(&str) -> Result<Option<String>, Failure>,
     ) -> Result<Caller, Failure> {
         let ended = |why: &str| Failure::unauthenticated(format!("{why}; sign in again"));
-        let Payload { name, role, expires, grant } = self.open(token).ok_or_else(|| ended("the session is invalid"))?;
+        let Payload { name, role, expires, grant, issued } =
+            self.open(token).ok_or_else(|| ended("the session is invalid"))?;
         if expires <= self.clock.wall() {
             return Err(ended("the session has expired"));
+        }
+        if revocations.get(&revocation(token)).is_some()
+            || revocations.get(&Subject::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed)
+        {
+            return Err(ended("the session was revoked"));
         }
         match grant {
             Grant::Token { fingerprint } => {
@@ -117,8 +130,9 @@ impl Sessions {
     }
 
     fn issue(&self, Caller { name, role }: Caller, grant: Grant) -> CreatedSession {
-        let expires = self.clock.wall().plus(self.lifetime);
-        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant });
+        let issued = self.clock.wall();
+        let expires = issued.plus(self.lifetime);
+        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
         let mac = BASE64.encode(hmac::sign(&self.signing_key, payload.as_bytes()));
         CreatedSession { token: format!("{PREFIX}{payload}.{mac}"), name, role, expires }
@@ -135,6 +149,11 @@ impl Sessions {
     fn fingerprint(&self, digest: &str) -> String {
         BASE64.encode(hmac::sign(&self.fingerprint_key, digest.as_bytes()))
     }
+}
+
+/// The restriction that revokes one session.
+pub fn revocation(token: &str) -> Subject {
+    Subject::OperatorSession(super::access::digest(token.as_bytes()))
 }
 
 impl From<TokenError> for Failure {

@@ -159,7 +159,9 @@ async fn an_id_token_is_refused_with_the_reason() {
 async fn a_session_is_valid_on_every_node_while_the_mapping_grants_its_role() {
     let provider = Provider::start().await;
     let session = provider.sign_in(json!({})).await.expect("signed in");
-    let role = |secret, sso| provider.node(secret, sso).caller(&session.token, |_| Ok(None)).ok().map(|who| who.role);
+    let role = |secret, sso| {
+        provider.node(secret, sso).caller(&session.token, &Default::default(), |_| Ok(None)).ok().map(|who| who.role)
+    };
     let same = || provider.config.clone();
     let mapping = |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..same() });
     assert_eq!(role("a", Some(same())), Some(Role::Operator));

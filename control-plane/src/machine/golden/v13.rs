@@ -3,7 +3,7 @@
 use super::{Lines, account};
 use crate::{
     accounts::command::MergeRestrictions,
-    directory::record::gone::{ReservedName, StoredRestrictions},
+    directory::record::gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
 };
 use bulkhead_model::{
     Timestamp,
@@ -20,5 +20,6 @@ fn version_13_has_the_bytes_it_was_released_with() {
     lines.add("Restrictions", &StoredRestrictions(restrictions.clone()));
     lines.add("ReservedName", &ReservedName(account()));
     lines.command("MergeRestrictions", MergeRestrictions { account: None, restrictions, needs_delivery: true });
+    lines.add("WrittenOffCell", &WrittenOffCell { nodes: Vec::new(), rescue: Rescue::Running("a".into()) });
     lines.assert_pinned(include_str!("v13.txt"));
 }

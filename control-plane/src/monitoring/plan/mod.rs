@@ -6,7 +6,10 @@ mod protection;
 use super::rules::{self, Found};
 use crate::{
     context::Context,
-    directory::{DirectoryError, read, record::Cell},
+    directory::{
+        DirectoryError, read,
+        record::{Cell, gone::Rescue},
+    },
     limits::{OPERATIONS_CHECKED, PROBLEMS_MAX, RECHECK_TIMEOUT, RETURNED_CELL_REPORTED, UNOBSERVED_CELLS_ASKED},
     placement::plan::headroom,
     recovery,
@@ -16,7 +19,10 @@ use bulkhead_api::health::{Health, Kind, Problem, Severity};
 use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::Process, text};
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
 
 /// The current problems. Calls only cells that are new or have new nodes, and waits only briefly for them.
 pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
@@ -109,7 +115,11 @@ fn of_write_offs(cx: &Context, view: &dyn Reader) -> Result<Vec<Found>, StoreErr
 
     let mut returned = cx.health.returned_cells.lock();
     returned.retain(|_, heard| cx.env.clock.now() < *heard + RETURNED_CELL_REPORTED);
-    found.extend(returned.keys().map(rules::decisions::of_returned_cell));
+    let written_off = BTreeMap::from_iter(read::written_off_cells(view)?);
+    let running = written_off.iter().filter(|(_, record)| matches!(record.rescue, Rescue::Running(_)));
+    for cell in BTreeSet::from_iter(running.map(|(cell, _)| cell).chain(returned.keys())) {
+        found.push(rules::decisions::of_returned_cell(cell, written_off.get(cell).map(|record| &record.rescue)));
+    }
     Ok(found)
 }
 

@@ -1,6 +1,7 @@
 //! Problems that last until an operator or a tenant makes a decision.
 
 use super::{Found, warning};
+use crate::directory::record::gone::Rescue;
 use bulkhead_api::health::Kind;
 use bulkhead_model::{AccountId, CellId, api::cell::PendingAccounts};
 
@@ -9,7 +10,7 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
         warning(
             Kind::OperationStuck,
             &format!("paused rules of account {account}"),
-            "lifecycle rules, deliveries or withdrawn permissions came back from an earlier state",
+            "deletions, deliveries or withdrawn permissions came back from an earlier state",
             "they have no effect until an operator has reviewed them",
             format!("bulkhead account timers {account}"),
         )
@@ -23,7 +24,20 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
             "check that the destination exists, allows the replication, and is in one of the account's regions",
         )
     });
-    paused.chain(failed)
+    let unsent = pending.unsent.iter().map(|account| {
+        warning(
+            Kind::OperationStuck,
+            &format!("unsent writes of account {account}"),
+            "they were saved from the account's previous cell",
+            "they cannot be read until an operator merges them",
+            format!(
+                "run `bulkhead account unsent {account} --merge`, or to let them expire, see \
+                 `bulkhead account timers {account}`"
+            ),
+        )
+    });
+    let unknown = pending.error.iter().map(|why| super::unknown("paused rules", why));
+    paused.chain(failed).chain(unsent).chain(unknown)
 }
 
 pub fn of_lost_standby(account: AccountId, cell: &CellId) -> Found {
@@ -36,12 +50,17 @@ pub fn of_lost_standby(account: AccountId, cell: &CellId) -> Found {
     )
 }
 
-pub fn of_returned_cell(cell: &CellId) -> Found {
-    warning(
-        Kind::CellFailed,
-        &format!("cell {cell}"),
-        "it was removed from the fleet, but its nodes are running",
-        "its disks may hold writes that no other cell has",
-        "stop its nodes",
-    )
+/// `rescue` is `None` if the directory has no record of a write-off.
+pub fn of_returned_cell(cell: &CellId, rescue: Option<&Rescue>) -> Found {
+    let what = "it was removed from the fleet, but its nodes are running";
+    let at_risk = "its disks may hold writes that no other cell has";
+    let (tenants, help) = match rescue {
+        None => (at_risk, "stop its nodes".to_owned()),
+        Some(Rescue::Waiting) => (at_risk, "let the control plane reach its nodes, to save their writes".to_owned()),
+        Some(Rescue::Running(step)) => {
+            (at_risk, format!("{step}; to give its data up, run `bulkhead cell write-off {cell} --discard-writes`"))
+        }
+        Some(Rescue::Ended) => ("none", "its writes have been saved or given up; stop its nodes".to_owned()),
+    };
+    warning(Kind::CellFailed, &format!("cell {cell}"), what, tenants, help)
 }

@@ -45,7 +45,12 @@ impl Hosts {
         desired: DesiredState,
         applies: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
+        let is_written_off = read::written_off_cell(&self.directory.local_view(), cell)?.is_some();
         for host in self.of_cell(cell, |placed| applies(placed.node.node.node))? {
+            // A disconnected host must not delete its node on its return, before the node's writes are saved.
+            if is_written_off && host.report.is_none() {
+                continue;
+            }
             let of_cell =
                 host.record.nodes.iter().filter(|placed| placed.node.cell == *cell && applies(placed.node.node.node));
             for placed in

@@ -41,6 +41,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::AT_STAKE, write_off::at_stake)
         .add(endpoints::WRITE_OFF, write_off::begin)
+        .add(endpoints::DISCARD_WRITES, write_off::discard_writes)
         .add(endpoints::WRITTEN_OFF, write_off::list)
         .add(endpoints::SNAPSHOT, backup)
         .add(endpoints::SHOW, show)

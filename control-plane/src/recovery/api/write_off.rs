@@ -12,16 +12,16 @@ use crate::{
         error::{Failure, Reply},
         extract::{After, Id, Params},
     },
-    limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
+    limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, WRITTEN_OFF_BUCKETS_PER_ANSWER},
     operations::{self, api::Accepted},
     provision::local::Local,
+    transfers::standbys::command::StandbyCommand,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{AccountAtStake, AtStake, CellNode, WrittenOffAccount};
 use bulkhead_model::{AccountId, CellId, api::cell::StorageAmount, text};
-use bulkhead_service::client::ClientError;
 use futures::future::join_all;
-use http::Method;
+use http::StatusCode;
 use std::cmp::Reverse;
 
 /// Reports what a write-off would lose.
@@ -43,6 +43,14 @@ pub async fn begin(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Acce
         format!("written off with {} and {}{held}", text::count(accounts, "account"), text::count(buckets, "bucket"));
     let done = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
     operations::api::accepted(&cx, done).await
+}
+
+pub async fn discard_writes(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<StatusCode, Failure> {
+    if read::written_off_cell(&cx.directory.view().await?, &cell)?.is_none() {
+        return Err(Failure::conflict(format!("cell {cell} has not been written off")));
+    }
+    cx.directory.propose(StandbyCommand::NoteRescue { cell, rescue: record::gone::Rescue::Ended }).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The accounts that were written off with a cell.
@@ -118,22 +126,11 @@ async fn why_alive(cx: &Context, id: &CellId, node: &CellNode) -> Option<String>
         )),
         Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => None,
         // The token may be lost with the cell's files.
-        Err(CellError::Token(_)) if is_silent(cx, node).await => None,
+        Err(CellError::Token(_)) if cx.cells.is_silent(node).await => None,
         Err(error) => Some(format!(
             "a process is still listening at {}, the address of node {number}: {error}; {stop}",
             node.admin
         )),
-    }
-}
-
-async fn is_silent(cx: &Context, node: &CellNode) -> bool {
-    let client = cx.cells.s3_client();
-    let asked = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
-    match asked {
-        Ok(()) | Err(ClientError::Refused { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
-        Err(
-            ClientError::Unusable(_) | ClientError::Unreachable(_) | ClientError::Lost(_) | ClientError::TimedOut(_),
-        ) => true,
     }
 }
 
@@ -143,7 +140,7 @@ mod tests {
     use super::*;
     use crate::{recovery::controller::write_off, testing::World};
     use bulkhead_api::CellState;
-    use http::StatusCode;
+    use http::Method;
     use serde_json::{Value, json};
 
     async fn create(world: &World, name: &str) -> String {

@@ -3,6 +3,7 @@
 //! Cells are authoritative for the accounts, keys and bucket names that they store. An import never reassigns a bucket name, access key or email
 //! address. If two accounts claim one, the second claim is skipped and reported as a conflict.
 
+pub mod configuration;
 pub mod hold;
 #[cfg(test)]
 mod tests;

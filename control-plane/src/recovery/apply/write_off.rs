@@ -14,7 +14,7 @@ use crate::{
         keys, read,
         record::{
             Cell,
-            gone::{ReservedName, WrittenOff},
+            gone::{Rescue, ReservedName, WrittenOff, WrittenOffCell},
             moves::Phase,
         },
         rules::{account, cell as rules},
@@ -39,6 +39,8 @@ pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
     (record.operation, record.replacement) = (Some(operation), None);
     if set.format >= V13 {
+        let nodes = record.nodes.clone();
+        set.put(keys::META, keys::written_off_cell(&id), &WrittenOffCell { nodes, rescue: Rescue::Waiting });
         for ((account, _), copy) in read::moves::all_copies(set.view)?.into_iter().filter(|((_, cell), _)| *cell == id)
         {
             // `health` has already asked for a new standby in place of a deposed one.

@@ -60,7 +60,7 @@ impl PerCell for TellCells {
     fn round(&mut self) -> Result<Round, DirectoryError> {
         let (cells, view) = (self.cx.directory.local_cells()?, self.cx.directory.local_view());
         let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
-        let notes = Notes::of(&view, &cells)?;
+        let notes = Notes::of(&view, &cells, &self.notes)?;
         if notes != *self.notes {
             (self.notes, self.have_notes) = (Arc::new(notes), Told::default());
         }

@@ -137,8 +137,10 @@ impl Keeper {
         let before = Arc::new(self.directory.view().await?);
         let mut census = self.census(&before, silent).await?;
         *silent = census.silent.keys().cloned().collect();
-        if let Some(command) = notes::lost_restrictions(&*before, &census.reports)? {
-            self.propose(command).await?;
+        if self.directory.replica().version() >= format::V13 {
+            for command in notes::forgotten(&*before, &census.reports)? {
+                self.propose(command).await?;
+            }
         }
         // After each change, the next pass sees the result.
         if roster.has_changed || census.has_changed {
@@ -154,7 +156,8 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
-            for command in notes::reapply(&*before, &census.reports)? {
+            let commands = notes::reapply(&self.directory.view().await?, &census.reports)?;
+            for command in commands {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {

@@ -6,18 +6,27 @@ use crate::{
     accounts::command::MergeRestrictions,
     directory::{
         command::{Command, Proposal, SetSetting},
-        read,
-        record::{Cell, backups::RestoreRecord},
+        keys, read,
+        record::{
+            Cell,
+            backups::RestoreRecord,
+            gone::ReservedName,
+            rollout::{BuildRollout, RolloutState},
+        },
         rules::cell,
     },
-    limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
-    recovery::rules::residence::Report,
+    limits::{NOTED_CELLS_MAX, NOTED_NAMES_MAX, NOTED_PROCESSES_MAX, backups::ACCOUNTS_PER_COMMAND},
+    recovery::{
+        apply::configuration,
+        command::{NotedSetting, RestoreConfiguration},
+        rules::residence::Report,
+    },
     settings::{self, record::SettingRecord},
     transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_api::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target};
 use bulkhead_model::{
-    CellId, Timestamp,
+    AccountId, CellId, Timestamp,
     restrictions::Restrictions,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
@@ -36,22 +45,43 @@ pub struct Notes {
     backup_target: Option<BackupTarget>,
     backup_target_since: Timestamp,
     backup_scopes: Vec<BackupScope>,
-    /// The digests of revoked tokens.
+    /// The revoked tokens and sessions of operators.
     restrictions: Restrictions,
+    settings: Vec<NotedSetting>,
+    reserved_names: Vec<(String, AccountId)>,
+    /// The last rollout that is no longer under way.
+    rollout: Option<BuildRollout>,
 }
 
 impl Notes {
     /// The notes about the directory, without a time.
-    pub fn of(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>) -> Result<Self, StoreError> {
+    pub fn of(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>, previous: &Self) -> Result<Self, StoreError> {
         let in_service = cells.iter().filter(|(_, record)| cell::is_routed(&record.state));
         let plan = read::backups::plan(view)?;
+        let noted = |(name, record): (String, SettingRecord)| NotedSetting {
+            name,
+            version: record.version,
+            values: record.said,
+        };
+        let rollout = match read::rollout(view)? {
+            Some(rollout) if rollout.state == RolloutState::Finished && rollout.before.len() > NOTED_PROCESSES_MAX => {
+                Some(BuildRollout { before: BTreeMap::new(), reached: Vec::new(), ..rollout })
+            }
+            Some(rollout) if rollout.is_under_way() || rollout.before.len() > NOTED_PROCESSES_MAX => {
+                previous.rollout.clone()
+            }
+            rollout => rollout,
+        };
         Ok(Self {
+            reserved_names: reserved_names(view)?,
             at: Timestamp::default(),
             cells: in_service.map(|(id, _)| id.clone()).take(NOTED_CELLS_MAX).collect(),
             backup_target: plan.target,
             backup_target_since: plan.since,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
             restrictions: read::restrictions(view, None)?,
+            settings: settings::read::settings(view)?.into_iter().map(noted).collect(),
+            rollout,
         })
     }
 
@@ -59,6 +89,19 @@ impl Notes {
     pub fn text(&self, at: Timestamp) -> String {
         serde_json::to_string(&Self { at, ..self.clone() }).expect("plain data with string keys")
     }
+}
+
+/// The first bucket names of written-off accounts that have not been restored.
+fn reserved_names(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreError> {
+    let mut names = Vec::new();
+    for (name, ReservedName(account)) in
+        read::within(view, keys::RESERVED_NAMES, |name| read::text_id("a bucket", name))?
+    {
+        if names.len() < NOTED_NAMES_MAX && read::account(view, account)?.is_none() {
+            names.push((name, account));
+        }
+    }
+    Ok(names)
 }
 
 fn all(reports: &BTreeMap<CellId, Report>) -> impl Iterator<Item = Notes> {
@@ -73,14 +116,16 @@ fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
     all(reports).max_by_key(|notes| notes.at).unwrap_or_default()
 }
 
-/// The command that adds the fleet's restrictions that only cells remember.
-pub fn lost_restrictions(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, Report>,
-) -> Result<Option<MergeRestrictions>, StoreError> {
+/// The commands that add the fleet's restrictions and configuration that only cells remember.
+pub fn forgotten(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
     let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
     let restrictions = noted.newer_than(&read::restrictions(view, None)?);
-    Ok((!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false }))
+    let merge =
+        (!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+
+    let Notes { at, settings, reserved_names, rollout, .. } = newest(reports);
+    let restore = configuration::newer(view, RestoreConfiguration { noted_at: at, settings, reserved_names, rollout })?;
+    Ok(merge.map(Proposal::from).into_iter().chain(restore.map(Proposal::from)).collect())
 }
 
 /// The cells that were last in service.

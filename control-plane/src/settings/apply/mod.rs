@@ -131,7 +131,7 @@ fn at_version(set: &ChangeSet<'_>, setting: &str, expected: Option<u64>) -> Deci
 
 impl ChangeSet<'_> {
     /// The audit entry omits the history: earlier entries have it already.
-    fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
+    pub(crate) fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
         let shown = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
         let before = super::read::setting(self.view, name)?.map(shown);
         self.audit(format!("setting {name}"), before.as_ref(), Some(&shown(record.clone())));

@@ -6,7 +6,11 @@ use crate::{
     context::Context,
     directory::{DirectoryError, read, rules::cell},
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::cell::{ReplicaLoss, ResendReplicas},
+    restrictions::Subject,
+};
 use bulkhead_moves::{call::Failure, ticket::Grant};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +54,25 @@ pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSe
         owners.extend(read::bucket(&view, bucket)?.map(|known| known.account));
     }
     Ok(owners)
+}
+
+/// The first call for each destination whose owner has ever gone back in time.
+pub(super) fn resends(cx: &Context, destinations: &Destinations) -> Result<Vec<ResendReplicas>, DirectoryError> {
+    let view = cx.directory.local_view();
+    let mut all = Vec::new();
+    for (bucket, destination) in destinations {
+        let Ok((owner, _)) = destination else { continue };
+        let mut losses = Vec::new();
+        for (subject, entry) in read::restrictions(&view, Some(*owner))?.entries() {
+            if let Subject::LostReplicas(since) = *subject {
+                losses.push(ReplicaLoss { at: entry.imposed, since });
+            }
+        }
+        if !losses.is_empty() {
+            all.push(ResendReplicas { destination: bucket.clone(), losses, after: None });
+        }
+    }
+    Ok(all)
 }
 
 /// The sending side of a job.

@@ -2,8 +2,8 @@
 
 use crate::directory::{
     command::CommandSet,
-    format::{V11, V12},
-    record::moves::Phase,
+    format::{V11, V12, V13},
+    record::{gone::Rescue, moves::Phase},
 };
 use bulkhead_api::InSync;
 use bulkhead_model::{
@@ -83,13 +83,21 @@ pub enum StandbyCommand {
     NoteInSync {
         standbys: Vec<((AccountId, CellId), (Epoch, InSync))>,
     },
+    /// Does nothing if the rescue has ended. Format 13.
+    NoteRescue {
+        cell: CellId,
+        rescue: Rescue,
+    },
 }
 
 impl CommandSet for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
     fn version(&self) -> u8 {
-        if matches!(self, Self::FailOverToCopy { .. } | Self::AddCheckedStandby { .. } | Self::NoteInSync { .. }) {
+        if matches!(self, Self::NoteRescue { .. }) {
+            V13
+        } else if matches!(self, Self::FailOverToCopy { .. } | Self::AddCheckedStandby { .. } | Self::NoteInSync { .. })
+        {
             V12
         } else {
             V11

@@ -89,7 +89,7 @@ pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
 pub use recovery::{IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
-pub use restrictions::{Activation, HeldRestrictions, PendingAccounts};
+pub use restrictions::{Activation, HeldRestrictions, PendingAccounts, ReplicaLoss, ResendReplicas};
 pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
     RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,

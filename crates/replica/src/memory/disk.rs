@@ -134,6 +134,12 @@ impl MemoryDisk {
         families.flat_map(BTreeMap::keys).any(|key| has_text(key)) || inner.log.medium.entries.values().any(is_logged)
     }
 
+    /// The contents of the newest database, without the commands that are only in the log.
+    pub fn newest_database(&self) -> Option<MemoryStore> {
+        let number = *self.inner.lock().databases.keys().max()?;
+        self.found(number)
+    }
+
     /// Makes the next sync of the log fail.
     pub fn fail_sync(&self, rng: Rng) {
         self.inner.lock().log.failing = Some(rng);

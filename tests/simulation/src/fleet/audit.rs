@@ -3,6 +3,7 @@
 use super::{
     features::{Fate, Rule},
     history::{Outcome, SKEW, Write},
+    oracle::{self, exemptions},
     plan::ACCOUNTS,
     scenario::Fleet,
     tenant::{Reply, Request, elements},
@@ -31,7 +32,11 @@ pub async fn run(fleet: &Fleet) {
             for bucket in elements(buckets.text(), "Name").filter(|name| !name.starts_with("replicas")) {
                 found.extend(versions(fleet, account, bucket).await);
             }
-            found.extend(left_behind(fleet, account).await);
+            let unsent = left_behind(fleet, account).await;
+            if !unsent.is_empty() {
+                oracle::check_risk_reported(fleet, format!("unsent writes of account {}", fleet.id(account))).await;
+            }
+            found.extend(unsent);
         }
         found.iter().for_each(|one| check_present(fleet, one));
         let acknowledged = fleet.history().acknowledged(account);
@@ -101,17 +106,30 @@ async fn left_behind(fleet: &Fleet, account: usize) -> Vec<Found> {
 
 pub fn fate(fleet: &Fleet, write: &Write) -> Fate {
     let (history, now) = (fleet.history(), fleet.now());
+    if oracle::has_no_copy(&history, &history.events[write.event], &write.name()) {
+        return Fate::MayBeDestroyed;
+    }
     fleet.features.iter().map(|feature| feature.fate(&history, write, now)).max().unwrap_or(Fate::Kept)
 }
 
 fn check_acknowledged(fleet: &Fleet, write: &Write, found: &[Found]) {
+    let history = fleet.history();
+    let put = &history.events[write.event];
+    let is_deleted =
+        fleet.features.iter().any(|feature| feature.fate(&history, write, fleet.now()) == Fate::MayBeRemoved);
+    if !is_deleted
+        && oracle::has_no_copy(&history, put, &write.name())
+        && found.iter().all(|one| one.write.name() != write.name())
+    {
+        oracle::check_loss_reported(fleet, put);
+    }
+
     let rule = match fate(fleet, write) {
         Fate::Kept => Rule::Readable,
         Fate::Locked => Rule::Locked,
         Fate::MayBeRemoved | Fate::MayBeDestroyed => return fleet.count("versions excused".into()),
     };
-    let history = fleet.history();
-    let may_be_left = history.may_be_undone(&history.events[write.event]);
+    let may_be_left = history.may_be_undone(put);
     let is_in_place = |one: &Found| may_be_left || one.version.as_deref() == write.version.as_deref().or(Some("null"));
     let is_there = found.iter().any(|one| one.write.name() == write.name() && one.is_readable && is_in_place(one));
     fleet.count("versions required".into());
@@ -162,7 +180,7 @@ pub async fn check_brought_back(
             ["put", "delete", "delete-version", "delete-bucket", "tag", "hold", "lift-hold", "purge", "delete-account"];
         if rewrites == 1
             && !history.since(began - SKEW, account, &changes)
-            && history.setbacks(account).next().is_none()
+            && !exemptions::may_lack_past(&history, account)
         {
             fleet.count("objects brought back".into());
             compare(fleet, Rule::Truthful, path, expected, &reply);

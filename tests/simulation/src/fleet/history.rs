@@ -1,6 +1,6 @@
-//! What tenants and the operator did and were told, and which cells the faults destroyed. The oracle knows nothing else.
+//! What tenants and the operator did and were told, and which cells the faults destroyed.
 
-use super::programs::Cell;
+use super::{oracle::copies::Inventory, programs::Cell, provisioner::Losses};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,11 +31,18 @@ pub struct Event {
     /// The cell that answered a request.
     pub cell: Option<Cell>,
     pub request_id: Option<String>,
+    /// The text that a command printed.
+    pub output: String,
 }
 
 impl Event {
     pub fn is_done(&self) -> bool {
         self.outcome == Outcome::Done
+    }
+
+    /// The name of the request's messages in an `Inventory`.
+    pub fn message_name(&self) -> String {
+        format!("message of {}", self.request_id.as_deref().expect("a response"))
     }
 
     /// The last moment at which it may take effect.
@@ -97,6 +104,9 @@ pub struct History {
     pub copied: BTreeMap<(usize, Cell), u64>,
     /// The cells that were destroyed or written off, and when.
     pub lost: BTreeMap<Cell, u64>,
+    pub losses: Losses,
+    /// The contents of the cells at each time when the directory was destroyed.
+    pub at_recoveries: Vec<(u64, Inventory)>,
     /// The accounts that the fleet did not list at the last audit.
     pub missing: BTreeSet<usize>,
     /// The kinds of commands that may change which version of a key is current.
@@ -125,15 +135,6 @@ impl History {
 
     pub fn setbacks(&self, account: usize) -> impl Iterator<Item = (&Setback, &Event)> {
         self.setbacks.iter().filter(move |one| one.account == account).map(|one| (one, &self.events[one.event]))
-    }
-
-    /// Whether a setback may have left the change behind.
-    pub fn may_be_undone(&self, change: &Event) -> bool {
-        self.setbacks(change.account.expect("a change of one account")).any(|(setback, event)| {
-            let is_in_new_cell =
-                change.began > event.until() && change.cell == setback.to && !self.has_lost_cell_since(change);
-            !is_in_new_cell && change.until() + SKEW >= setback.complete_until
-        })
     }
 
     pub fn has_lost_cell_since(&self, change: &Event) -> bool {

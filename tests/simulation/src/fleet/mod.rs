@@ -8,6 +8,7 @@ mod features;
 mod history;
 mod installer;
 mod operator;
+mod oracle;
 mod plan;
 mod programs;
 mod provisioner;

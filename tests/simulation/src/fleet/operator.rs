@@ -90,6 +90,7 @@ impl Fleet {
         self.log(format!("bulkhead {line}"));
         let told = self.execute(&line).await;
         self.end(event, told.outcome);
+        self.history_mut().events[event].output.clone_from(&told.text);
         self.log(format!("  {kind}: {:?}: {:.400}", told.outcome, told.text));
         told
     }

@@ -4,6 +4,7 @@ use super::{
     certificate,
     features::disasters::faults::hand_over,
     installer::Installer,
+    oracle::copies::Loss,
     programs::{Cell, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin, data, number, parse, region, write},
     shape::{self, LARGE_CELL_NODES, Shape},
     world::Remote,
@@ -11,7 +12,7 @@ use super::{
 use crate::{
     bays::Bays,
     builds::OLD_FORMAT,
-    host::{TOKEN, token},
+    host::{Down, TOKEN, token},
     net::{HostId, PEER_PORT, S3_PORT, address},
 };
 use async_trait::async_trait;
@@ -35,6 +36,7 @@ use std::{
 /// The first host for new nodes. A run replaces nodes in only one cell.
 pub const SPARE_HOSTS: HostId = 700;
 
+pub type Losses = Arc<Mutex<BTreeMap<Cell, Loss>>>;
 type Provided<T> = Result<T, ProvisionError>;
 
 /// A recovered directory skips a thousand node ids, but a host's number must fit into its ports.
@@ -58,6 +60,9 @@ pub struct Provisioner {
     retired: Mutex<BTreeSet<NodeId>>,
     /// The data disks that the replacement of each node gets.
     pub salvaged: Mutex<BTreeMap<NodeId, Bays>>,
+    pub losses: Losses,
+    /// The machines of removed cells, which a run may switch on again.
+    pub removed: Arc<Mutex<BTreeMap<Cell, BTreeMap<HostId, Program>>>>,
 }
 
 impl Provisioner {
@@ -65,7 +70,18 @@ impl Provisioner {
         let (cells, large, retired) = Default::default();
         let old_format = if shape.is_old { OLD_FORMAT } else { format::NEWEST };
         let installer = Arc::new(Installer::new(world.clone(), shape.control_planes()[0], old_format));
-        Self { shape, has_endpoints, world, installer, cells, large, retired, salvaged: Mutex::default() }
+        Self {
+            shape,
+            has_endpoints,
+            world,
+            installer,
+            cells,
+            large,
+            retired,
+            salvaged: Mutex::default(),
+            losses: Losses::default(),
+            removed: Arc::default(),
+        }
     }
 
     /// The cells whose machines exist.
@@ -79,9 +95,18 @@ impl Provisioner {
 
     /// Removes the machines of a cell with their disks.
     pub fn destroy(&self, cell: Cell) {
-        self.cells.lock().insert(cell, Vec::new());
-        let nodes = self.shape.nodes(cell);
-        self.world.order(move |world| nodes.into_iter().for_each(|id| world.destroy(id)));
+        if self.cells.lock().insert(cell, Vec::new()).is_none_or(|nodes| nodes.is_empty()) {
+            return;
+        }
+        let losses = Arc::clone(&self.losses);
+        let removed = Arc::clone(&self.removed);
+        self.world.order(move |world| {
+            losses.lock().insert(cell, Loss::of(world, cell));
+            for id in world.nodes_of(cell) {
+                world.stop(id, Down::Kill);
+                removed.lock().entry(cell).or_default().extend(world.hosts.remove(&id).map(|host| (id, host.program)));
+            }
+        });
     }
 
     /// Starts the machines of a cell, unless it has had some.

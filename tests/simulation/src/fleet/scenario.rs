@@ -63,6 +63,7 @@ impl Fleet {
         for (region, workers) in REGIONS.into_iter().zip(WORKERS) {
             workers.into_iter().for_each(|id| world.add(id, Program::worker(id, region, shape)));
         }
+        let losses = Arc::clone(&provisioner.losses);
         let rewriting = features::actions().iter().filter(|action| action.rewrites).map(|action| action.name).collect();
         Self {
             seed,
@@ -80,7 +81,7 @@ impl Fleet {
             },
             client: OnceCell::new(),
             parser: bulkhead_cli::Arguments::command().into(),
-            history: History { rewriting, ..History::default() }.into(),
+            history: History { rewriting, losses, ..History::default() }.into(),
             running: RefCell::default(),
             counts: RefCell::default(),
             is_broken: Cell::new(false),
@@ -218,7 +219,17 @@ impl Fleet {
     pub fn begin(&self, kind: &'static str, account: Option<usize>, subject: String) -> usize {
         let (began, events) = (self.now(), &mut self.history_mut().events);
         let outcome = Outcome::Unknown;
-        events.push(Event { kind, account, subject, began, ended: began, outcome, cell: None, request_id: None });
+        events.push(Event {
+            kind,
+            account,
+            subject,
+            began,
+            ended: began,
+            outcome,
+            cell: None,
+            request_id: None,
+            output: String::new(),
+        });
         events.len() - 1
     }
 

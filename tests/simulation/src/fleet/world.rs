@@ -1,6 +1,6 @@
 //! The machines of a fleet and the network between them, advanced a millisecond at a time.
 
-use super::programs::Program;
+use super::programs::{Cell, Program};
 use crate::{
     entropy::mixed,
     host::{Down, EPOCH_MS, Up},
@@ -273,6 +273,11 @@ impl World {
     /// The index and the chunks of a running node.
     pub fn stores(&self, id: HostId) -> Option<(Replica, ChunkStore)> {
         self.process(id)?.stores.get().cloned()
+    }
+
+    pub fn nodes_of(&self, cell: Cell) -> Vec<HostId> {
+        let is_node = |host: &Host| matches!(&host.program, Program::Node(node) if node.cell() == cell);
+        self.hosts.iter().filter(|(_, host)| is_node(host)).map(|(id, _)| *id).collect()
     }
 
     /// The indexes of all running nodes.

@@ -133,7 +133,7 @@ impl Moves {
     }
 
     /// The account's key. An account whose first write was not sent has none, and gets that of the deposed cell.
-    pub(super) async fn own_or_adopted(
+    pub(in crate::moves) async fn own_or_adopted(
         &self,
         account: AccountId,
         theirs: &Secret,

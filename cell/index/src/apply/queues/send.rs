@@ -5,14 +5,16 @@ use crate::{
     apply::{Decision, draft::Draft},
     command::{Done, Refusal},
     encryption::AccountKeyId,
+    format::V15,
     keys::{self, queues},
     notification::Event,
     queue::{
-        Body, Destination, Message, MessageId, Place, Queue, after,
+        Body, Destination, Message, MessageId, Place, Queue, after, blocked,
         command::{NewMessage, QueueRefusal},
         read,
         topic::{Published, Subscription},
     },
+    version::Tags,
 };
 use bulkhead_cell_limits::queues::EVENT_QUOTA_FACTOR;
 use bulkhead_model::{AccountId, Timestamp};
@@ -26,7 +28,7 @@ pub(super) fn send(
     key: AccountKeyId,
     messages: Vec<NewMessage>,
 ) -> Decision {
-    let (_, targets) = resolve(draft, account, to)?.filter(|(known, _)| *known == created).ok_or(match to {
+    let (_, targets) = resolve(draft, account, None, to)?.filter(|(known, _)| *known == created).ok_or(match to {
         Destination::Queue(_) => QueueRefusal::NoSuchQueue,
         Destination::Topic(_) => QueueRefusal::NoSuchTopic,
     })?;
@@ -72,7 +74,10 @@ pub(in crate::apply) fn notify(
     to: &Destination,
     event: &Event,
 ) -> Result<(), StoreError> {
-    let Some((_, targets)) = resolve(draft, account, to)? else { return count_dropped(draft, account, None) };
+    let source = blocked::bucket(&event.bucket);
+    let Some((_, targets)) = resolve(draft, account, Some(&source), to)? else {
+        return count_dropped(draft, account, None);
+    };
     let (has_room, now) = (check_room(draft, account, EVENT_QUOTA_FACTOR)?.is_ok(), draft.time());
     let id = derived_id(&account.value().to_be_bytes(), draft.cell.queues.next_number(now));
     for target in &targets {
@@ -93,23 +98,32 @@ struct Target {
     via: Option<(String, Subscription)>,
 }
 
-/// When the destination was created, and its queues. `None` if it does not exist.
+/// When the destination was created, and its queues. `None` if it does not exist, or blocks the `source`.
 fn resolve(
     draft: &Draft<'_>,
     account: AccountId,
+    source: Option<&str>,
     to: &Destination,
 ) -> Result<Option<(Timestamp, Vec<Target>)>, StoreError> {
-    let find = |name: &str| draft.get(&queues::queue(account, name));
+    let admits = |attributes: &Tags, source: Option<&str>| {
+        draft.cell_format < V15 || source.is_none_or(|source| !blocked::contains(attributes, source))
+    };
+    let find = |name: &str, source: Option<&str>| {
+        draft.get(&queues::queue(account, name)).map(|queue| queue.filter(|queue| admits(&queue.attributes, source)))
+    };
     let topic = match to {
         Destination::Queue(name) => {
-            return Ok(find(name)?.map(|queue| (queue.created, vec![Target { queue: Some(queue), via: None }])));
+            return Ok(find(name, source)?.map(|queue| (queue.created, vec![Target { queue: Some(queue), via: None }])));
         }
-        Destination::Topic(name) => draft.get(&queues::topic(account, name))?,
+        Destination::Topic(name) => {
+            draft.get(&queues::topic(account, name))?.filter(|topic| admits(&topic.attributes, source))
+        }
     };
     let (Some(topic), mut targets) = (topic, Vec::new()) else { return Ok(None) };
+    let source = blocked::topic(&topic.name);
     for subscription in topic.subscriptions.into_iter().filter(|subscription| subscription.is_confirmed) {
-        let queue = match (find(&subscription.queue)?, &subscription.dead_letter_queue) {
-            (None, Some(name)) => find(name)?,
+        let queue = match (find(&subscription.queue, Some(&source))?, &subscription.dead_letter_queue) {
+            (None, Some(name)) => find(name, Some(&source))?,
             (queue, _) => queue,
         };
         targets.push(Target { queue, via: Some((topic.name.clone(), subscription)) });

@@ -1,5 +1,6 @@
 //! Makes the rows of an account comply with its restrictions.
 
+pub(super) mod objects;
 mod rows;
 pub(super) mod track;
 
@@ -9,7 +10,10 @@ use crate::{
     copy,
     identity::UserKey,
     keys,
-    restrictions::{self, Paused, RestrictCommand, StoredRestriction, Withdrawn, grants::Filter},
+    restrictions::{
+        self, Paused, RestrictCommand, StoredRestriction, Withdrawn,
+        grants::{Filter, TAGS_SCOPE},
+    },
     rewind::RewindCommand,
 };
 use bulkhead_model::{
@@ -45,6 +49,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
                 }
             }
         }
+        RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(draft, account, bucket.as_deref())?,
         RestrictCommand::Confirm { bucket, restores_access } => {
             confirm(draft, account, bucket.as_deref(), restores_access)?;
         }
@@ -88,7 +93,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     });
     restrict_credentials(draft, account, &new)?;
 
-    let filter = Filter::new(&new);
+    let filter = filter_for(draft, account, &new)?;
     if filter.has_effect() {
         let rows = ItemRow::all(draft, account)?;
         restrict_rows(draft, &rows, filter)?;
@@ -96,7 +101,32 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
             pause_deliveries(draft, &rows)?;
         }
     }
-    Ok(())
+    Ok(objects::restrict(draft, account, &new)?)
+}
+
+/// A tag that an identity has gained is a restriction only if a `Deny` may depend on it.
+fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
+    let mut denials = String::new();
+    if restrictions.imposed().any(|subject| gained_tag(subject).is_some()) {
+        for row in ItemRow::all(draft, account)? {
+            let value = draft.now(row.family, &row.key)?.unwrap_or_default();
+            denials.extend(Some(String::from_utf8_lossy(&value)).filter(|text| text.contains("Deny")));
+        }
+        for subject in restrictions.imposed() {
+            if let Subject::Denial { what, .. } = subject {
+                denials.push_str(what);
+            }
+        }
+    }
+
+    denials.make_ascii_lowercase();
+    let is_tested = |tag: &str| denials.contains(&format!("principaltag/{}", tag.to_ascii_lowercase()));
+    Ok(Filter::new(&restrictions.clone().filter(|subject, _| gained_tag(subject).is_none_or(is_tested))))
+}
+
+fn gained_tag(subject: &Subject) -> Option<&str> {
+    let Subject::Denial { scope, what } = subject else { return None };
+    what.split('=').next().filter(|_| scope.ends_with(TAGS_SCOPE))
 }
 
 fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
@@ -143,7 +173,7 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
         if restricted != original {
             draft.put_or_delete(*family, key, restricted);
             draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
-            if !item.is_delivery() {
+            if !item.is_webhook() {
                 draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
             }
             identities::next_revision(draft, *account)?;
@@ -169,7 +199,8 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
     timers::confirm_rules(draft, account, bucket)?;
 
     for item in restrictions::paused(draft.view(), account)? {
-        if ItemRow::of(draft, account, item.clone())?.is_none_or(|row| is_selected(&row)) {
+        let row = ItemRow::of(draft, account, item.clone())?;
+        if !item.is_object_access() && !item.is_unsent() && row.map_or(bucket.is_none(), |row| is_selected(&row)) {
             draft.delete(keys::restrictions::paused(account, &item));
         }
     }

@@ -24,7 +24,8 @@ const OF_ACCOUNT: [(AccountTag, ItemKind); 8] = [
     (AccountTag::Queue, ItemKind::Queue),
     (AccountTag::Topic, ItemKind::Topic),
 ];
-const OF_BUCKET: [(BucketTag, ItemKind); 3] = [
+const OF_BUCKET: [(BucketTag, ItemKind); 4] = [
+    (BucketTag::Notifications, ItemKind::Notifications),
     (BucketTag::Access, ItemKind::BucketAccess),
     (BucketTag::Replication, ItemKind::Replication),
     (BucketTag::Lifecycle, ItemKind::Lifecycle),
@@ -66,6 +67,9 @@ impl ItemRow {
         if let Some((tag, _)) = OF_ACCOUNT.iter().find(|(_, kind)| *kind == item.kind) {
             let key = [accounts::of_kind(*tag, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
+        }
+        if item.kind == ItemKind::KeyDeletion {
+            return Ok(None);
         }
         if item.kind == ItemKind::AccessKey {
             let key = identities::user_key(&credentials::access_key(&item.name)?).key;

@@ -1,7 +1,7 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    pause_deliveries, restrict_rows,
+    filter_for, gained_tag, pause_deliveries, restrict_rows,
     rows::{ItemRow, account_of},
     update,
 };
@@ -15,7 +15,9 @@ use crate::{
         tags::{AccountTag, CredentialTag},
     },
     lifecycle::Lifecycle,
-    restrictions::{self, ItemKind, Paused, RestrictCommand, grants::Filter, withdrawals},
+    named_key::{KeyState, NamedKey},
+    record::Bucket,
+    restrictions::{self, Item, ItemKind, Paused, RestrictCommand, grants::Filter, withdrawals},
     undo::UndoCommand,
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
@@ -48,6 +50,9 @@ impl Source {
     }
 }
 
+/// Precedes the scope of the grants that a deleted bucket or queue had.
+const DELETED: &str = "deleted ";
+
 /// For each account, the subjects to impose (true) or lift.
 type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
 
@@ -75,9 +80,20 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     }
 
     let mut changes = changed_keys(draft)?;
+    if source == Source::Request {
+        withdraw_from_recreated(draft, &rows, &mut changes)?;
+    }
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let own = rows.iter().filter(|row| row.account == account);
-        changes.entry(account).or_default().extend(changed_grants(draft, own)?);
+        let mut changed = changed_grants(draft, own.clone())?;
+        let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
+        if source == Source::Request
+            && is_inherited
+            && changed.iter().any(|(subject, _)| matches!(subject, Subject::Denial { .. }))
+        {
+            changed.extend(inherited_denials(draft, account)?);
+        }
+        changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();
     for (account, changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty()) {
@@ -90,6 +106,14 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
 
 /// A row that is written anew needs no confirmation, and its saved value is obsolete.
 fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) -> Result<(), StoreError> {
+    if row.item.kind == ItemKind::KmsKey {
+        let key: Option<NamedKey> = draft.now(row.family, &row.key)?.as_deref().map(format::decode).transpose()?;
+        if !key.is_some_and(|key| matches!(key.state, KeyState::PendingDeletion(_))) {
+            let deletion = Item::new(ItemKind::KeyDeletion, &row.item.name);
+            delete_if_stored(draft, keys::restrictions::paused(row.account, &deletion))?;
+        }
+    }
+
     let withdrawn = keys::restrictions::withdrawn(row.account, &row.item);
     let is_just_restricted = draft.get(&withdrawn)? != withdrawn.get(draft.view())?;
     if is_just_restricted {
@@ -118,8 +142,15 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
 
 fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
     let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let since = restrictions::of(draft.view(), account)?.filter(|_, entry| entry.imposed >= rewind.target.at);
-    restrict_rows(draft, rows, Filter::new(&since))?;
+    let all = restrictions::of(draft.view(), account)?;
+    // A revocation that a failover had left behind may have arrived after the target.
+    let losses = all
+        .imposed()
+        .filter_map(|subject| if let Subject::LostReplicas(since) = subject { Some(*since) } else { None });
+    let from = losses.fold(rewind.target.at, Ord::min);
+    let since = all
+        .filter(|subject, entry| entry.imposed >= if *subject == Subject::Forgotten { rewind.target.at } else { from });
+    restrict_rows(draft, rows, filter_for(draft, account, &since)?)?;
     pause_deliveries(draft, rows)
 }
 
@@ -150,12 +181,21 @@ fn changed_grants<'r>(
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let mut before = Filter::default();
     let mut after = Filter::default();
+    let mut deleted = Filter::default();
     let mut changes = Vec::new();
+    let mut is_creation = true;
     for row in rows {
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
         let new = draft.now(*family, key)?;
-        if old == new || is_resource_deleted(draft, row)? {
+        is_creation &= old.is_none();
+        if old == new {
+            continue;
+        }
+        if is_resource_deleted(draft, row)? {
+            if item.kind != ItemKind::KmsKey {
+                deleted.apply(draft, *account, item, old)?;
+            }
             continue;
         }
         if let (ItemKind::Role, Some(role), None) = (item.kind, &old, &new) {
@@ -165,8 +205,64 @@ fn changed_grants<'r>(
         after.apply(draft, *account, item, new)?;
     }
 
+    for subject in deleted.seen {
+        if let Subject::Grant { scope, what } = subject {
+            changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
+        }
+    }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
+    changes.retain(|(subject, _)| !is_creation || gained_tag(subject).is_none());
     Ok(changes)
+}
+
+/// The denials that identities have gained or lost through a group or a managed policy.
+fn inherited_denials(draft: &Draft<'_>, account: AccountId) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
+    let mut before = Filter::default();
+    let mut after = Filter::default();
+    for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
+        let value = draft.now(family, &key)?;
+        if matches!(item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role)
+            && value == draft.stored(family, &key)?
+        {
+            before.apply(&unchanged, account, &item, value.clone())?;
+            after.apply(draft, account, &item, value)?;
+        }
+    }
+    Ok(withdrawals::between(&before.seen, &after.seen))
+}
+
+/// A new bucket or queue lacks the grants of a deleted one with its name, which must not come back in its place.
+fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Changes) -> Result<(), StoreError> {
+    let mut created = Vec::new();
+    for ((family, key), value) in draft.writes() {
+        if *family == buckets::FAMILY
+            && buckets::is_by_name(key)
+            && let Some(bucket) = value
+            && draft.stored(*family, key)?.is_none()
+        {
+            created.push((format::decode::<Bucket>(bucket)?.owner, format!("bucket {}", buckets::name(&key[1..])?)));
+        }
+    }
+    for row in rows.iter().filter(|row| row.item.kind == ItemKind::Queue) {
+        if draft.stored(row.family, &row.key)?.is_none() {
+            created.push((row.account, format!("queue {}", String::from_utf8_lossy(&row.item.name))));
+        }
+    }
+
+    for (account, new) in created {
+        for subject in restrictions::of(draft.view(), account)?.imposed() {
+            if let Subject::Grant { scope, what } = subject
+                && scope.strip_prefix(DELETED) == Some(&new)
+            {
+                changes
+                    .entry(account)
+                    .or_default()
+                    .push((Subject::Grant { scope: new.clone(), what: what.clone() }, true));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Deleting a bucket, a queue or a KMS key says nothing about who should have access if it is restored.

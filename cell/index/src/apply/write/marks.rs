@@ -2,7 +2,7 @@
 
 use super::{At, named_keys, newest_marker, status, versioned, with_default_retention};
 use crate::{
-    apply::{Decision, draft::Draft, locks, usage},
+    apply::{Decision, draft::Draft, locks, restrictions, usage},
     bookkeeping::BucketState,
     command::{Done, ObjectChange, Refusal},
     history::{self, Found},
@@ -124,6 +124,7 @@ fn store(
     before: &Marks,
 ) -> Decision<()> {
     named_keys::keep_for(draft, state.owner, object)?;
+    restrictions::objects::track(draft, state, before, &object.marks)?;
     draft.put(row, object);
     let Marks { tags, retention, acl, .. } = &object.marks;
     for (has_changed, kind) in [

@@ -4,10 +4,11 @@
 
 use super::{At, Content, Limit, Writer, batch, change_marks, newest_marker, status, versions, with_default_retention};
 use crate::{
-    apply::{Decision, blobs, buckets, draft::Draft, shares, usage},
+    apply::{Decision, blobs, buckets, draft::Draft, shares, timers, usage},
     bookkeeping::{BlobState, BucketState},
     command::{BucketChange, Condition, ObjectChange, Refusal},
     encryption::BucketEncryption,
+    format::V15,
     keys::{self, objects},
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
@@ -42,7 +43,7 @@ pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decisio
     buckets::change(draft, id, change).map(drop)
 }
 
-/// Stores a version in the hidden bucket. Its days count from now.
+/// Stores a version in the hidden bucket. Its days count from now, but nothing expires until an operator confirms.
 pub(in crate::apply) fn keep(
     draft: &mut Draft<'_>,
     (at, state): (At<'_>, BucketState),
@@ -58,7 +59,13 @@ pub(in crate::apply) fn keep(
         None => batch(draft, (at.bucket, state), Limit::Capacity, |writer| {
             writer.put(at.key, &Condition::default(), object, Content::New(body)).map(drop)
         }),
+    }?;
+
+    let expires = draft.get(&keys::buckets::lifecycle(at.bucket))?.is_some_and(|rules| rules.paused.is_empty());
+    if expires && draft.cell_format >= V15 {
+        timers::pause_rules_of(draft, at.bucket)?;
     }
+    Ok(())
 }
 
 /// Moves a version from the hidden bucket into its own. Does nothing if it is not kept any more.

@@ -139,7 +139,7 @@ pub struct Chain {
     /// The summary of each index in order, with the offset of its first page.
     pub summaries: Vec<(Summary, u64)>,
     /// Why later indexes cannot be used.
-    pub(super) damage: Option<BackupError>,
+    pub damage: Option<BackupError>,
     /// The names in the chain's directory when it was loaded.
     files: Vec<String>,
 }

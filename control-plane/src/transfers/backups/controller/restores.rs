@@ -150,7 +150,7 @@ async fn attempt(
         return Ok(standby::forget(&link).await?);
     }
     check_wanted(cx, account)?;
-    activate(cx, &link, began, taken).await?;
+    activate(cx, &link, Source::Backup(restore.point.at), began, taken).await?;
     adopt(cx, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
 }
 
@@ -360,7 +360,13 @@ async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
     }
 }
 
-async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
+async fn activate(
+    cx: &Context,
+    link: &Link,
+    source: Source,
+    began: Epoch,
+    taken: Vec<String>,
+) -> Result<(), BackupError> {
     let held: Holdings = link.call(&Call::Holdings).await?;
     let (view, email) = (cx.directory.view().await?, &held.account.email);
     // A drain waits for restores, but may have finished just before this one was recorded.
@@ -379,7 +385,7 @@ async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -
     drop(view);
     link.call::<Status>(&Call::Drop { buckets: taken, keys }).await?;
     FailPoint::BackupStep.pass();
-    activation::activate(cx, link, Source::Backup, began, Epoch(began.0 + 1), claims).await?;
+    activation::activate(cx, link, source, began, Epoch(began.0 + 1), claims).await?;
     FailPoint::BackupStep.pass();
     Ok(())
 }

@@ -93,7 +93,7 @@ impl Recorder {
         let mut result = Ok(());
         for account in self.pending.clone() {
             let events = events(&cx.directory.local_view(), account)?;
-            let recorded = archive.record(account, &events).await;
+            let recorded = archive.record(account, &events).await.and(save_restrictions(cx, &archive, account).await);
             if recorded.is_ok() {
                 self.pending.remove(&account);
             }
@@ -101,4 +101,17 @@ impl Recorder {
         }
         result
     }
+}
+
+/// No cell has the restrictions of a written-off account any more, and no further backup will save them.
+async fn save_restrictions(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
+    let view = cx.directory.local_view();
+    let known = read::restrictions(&view, Some(account))?;
+    let is_lost = read::written_off(&view, account)?.is_some() && read::account(&view, account)?.is_none();
+    drop(view);
+    if is_lost && let Some((chain, _)) = archive.chains(account).await?.pop() {
+        let all = archive.restrictions(account, false).await?.merge(&known);
+        archive.save_restrictions(account, &chain, &all).await?;
+    }
+    Ok(())
 }

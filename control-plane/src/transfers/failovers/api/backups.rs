@@ -1,6 +1,7 @@
 //! Compares a copy with the account's last backup before a failover that leaves changes behind.
 
 use crate::{
+    accounts::plan::restrictions,
     context::Context,
     directory::{read, rules::cell::time},
     http::error::Failure,
@@ -8,11 +9,12 @@ use crate::{
     transfers::{
         backups::{
             self,
-            archive::{Archive, BackupError},
+            archive::{Archive, BackupError, Chain},
         },
         moves,
     },
 };
+use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{AccountId, CellId};
 
 /// Refuses the failover if the backup may have changes from `home` that the copy in `to` lacks. If the failover is
@@ -27,22 +29,24 @@ pub(super) async fn compare(
     let view = cx.directory.view().await?;
     let standby = read::moves::copy(&view, account, to)?.and_then(|copy| copy.standby);
     let in_sync = standby.and_then(|standby| standby.in_sync).map(|in_sync| in_sync.at);
-    let last = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
-    let last = last.filter(|last| last.cell == *home);
-    let Some((last, target)) = last.zip(read::backups::plan(&view)?.target) else { return Ok(None) };
+    let recorded = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+    let Some(target) = read::backups::plan(&view)?.target else { return Ok(None) };
     drop(view);
 
     let copied_to = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?.read_to;
-    let read_position = async {
-        let chain = Archive::open(target, &cx.env).await?.chain(account, &last).await?;
-        Ok::<_, BackupError>(chain.summaries.last().and_then(|(summary, _)| summary.read_to()))
-    };
-    let finding = match tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(read_position)).await {
-        Ok(Ok(backed_up_to)) if backed_up_to <= copied_to => return Ok(None),
-        Ok(Ok(_)) => "is newer",
+    // A standby that is waiting for its rebuild has a position in the feed of an earlier cell.
+    let is_comparable = cx.cells.source_of_copy(to, account).await?.is_none_or(|source| source == *home);
+    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let (last, finding) = match (stored, recorded) {
+        (Ok(Ok(Some((last, backed_up_to)))), _) => {
+            if last.cell != *home || is_comparable && backed_up_to <= copied_to {
+                return Ok(None);
+            }
+            (last, "is newer")
+        }
         // The target may be in the region that has failed.
-        Ok(Err(_)) | Err(_) if in_sync > Some(last.at) => return Ok(None),
-        Ok(Err(_)) | Err(_) => "cannot be read, and may be newer",
+        (_, Some(last)) if last.cell == *home && in_sync <= Some(last.at) => (last, "cannot be read, and may be newer"),
+        _ => return Ok(None),
     };
 
     let at = time(last.at);
@@ -59,4 +63,26 @@ pub(super) async fn compare(
          the cell off, and restore the backup"
     );
     Err(super::copies::refused(account, why))
+}
+
+/// The newest backup in the target, and its position in its cell's feed. A recovered directory may know neither
+/// of it nor of its restrictions, so those are imported.
+async fn last_backup(
+    cx: &Context,
+    target: BackupTarget,
+    account: AccountId,
+) -> Result<Option<(BackupPoint, Option<u64>)>, BackupError> {
+    let archive = Archive::open(target, &cx.env).await?;
+    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
+    for (name, _) in archive.chains(account).await?.into_iter().rev() {
+        let chain = Chain::load(&archive, account, name).await?;
+        if let Some(damage) = &chain.damage {
+            return Err(damage.clone());
+        }
+        if let Some(point) = chain.points().pop() {
+            let position = chain.summaries[point.index as usize].0.read_to();
+            return Ok(Some((point, position)));
+        }
+    }
+    Ok(None)
 }

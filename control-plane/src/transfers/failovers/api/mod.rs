@@ -1,6 +1,7 @@
 //! `POST /v1/accounts/{account}/failover`.
 
 mod backups;
+mod revival;
 
 use crate::{
     context::Context,
@@ -16,7 +17,7 @@ use crate::{
     transfers::{
         moves,
         standbys::{
-            api::{copies, is_lost, known, propose, revival},
+            api::{copies, is_lost, known, propose},
             command::StandbyCommand,
             endpoints,
         },
@@ -41,7 +42,8 @@ async fn fail_over(
         return Ok(Json(revived));
     }
     let view = cx.directory.view().await?;
-    let (home, running) = (known(&view, id)?.cell, read::moves::running(&view, id)?);
+    let home = known(&view, id)?.cell;
+    let running = read::moves::running(&view, id)?;
     let mut following: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
         .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
@@ -57,7 +59,8 @@ async fn fail_over(
     // If the account's cell has just returned, the failover need not leave any writes behind.
     let cells = read::cells(&cx.directory.local_view())?;
     cx.watch.recheck(&cx.cells, &cells, |cell| following.contains(cell) || *cell == home && !wanted.force).await;
-    let (mut furthest, mut why) = (None, "no complete standby was found; see `bulkhead account standby`".to_owned());
+    let mut furthest = None;
+    let mut why = "no complete standby was found; see `bulkhead account standby`".to_owned();
     for cell in following {
         match moves::plan::status(&cx, &cell, id).await {
             // A fenced account is what a cell's recovery has left of the time before a switchover.

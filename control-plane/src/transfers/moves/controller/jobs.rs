@@ -50,7 +50,11 @@ pub async fn report<T: Task>(job: &mut Job<T>) -> Result<T::Report, Failure> {
     Ok(report)
 }
 
+/// Lets the standbys of an account follow it from the first cell to the second.
+pub type TransferStandbys = for<'a> fn(&'a Context, &'a Link, &'a Link) -> BoxFuture<'a, anyhow::Result<()>>;
+
 pub(super) struct MoveWorkers {
+    pub transfer_standbys: TransferStandbys,
     pub cx: Context,
     pub account: AccountId,
 }
@@ -63,6 +67,14 @@ impl Workers for MoveWorkers {
         }
         let job = to_copy(&self.cx, self.account, (&now.from, &now.to), now.began, task);
         Ok(stream::unfold(job, |mut job| async move { Some((report(&mut job).await, job)) }).boxed())
+    }
+
+    fn transfer_standbys<'a>(&'a self, source: &'a Link, target: &'a Link) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Err(error) = (self.transfer_standbys)(&self.cx, source, target).await {
+                tracing::warn!(account = %self.account, %error, "a standby cannot follow the move and will be rebuilt");
+            }
+        })
     }
 
     fn paired<'a>(&'a self, Move { from, to, .. }: &'a Move) -> BoxFuture<'a, Result<(Link, Link), Failure>> {

@@ -31,7 +31,7 @@ use bulkhead_moves::{
     call::{self, Call, Failure},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use jobs::{DueCopies, MoveWorkers};
+use jobs::{DueCopies, MoveWorkers, TransferStandbys};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Semaphore;
 
@@ -50,11 +50,12 @@ pub struct Movers {
     /// Bounds how many accounts are read in full at a time.
     inspections: Arc<Semaphore>,
     copies: DueCopies,
+    transfer_standbys: TransferStandbys,
 }
 
 impl Movers {
-    pub fn new(inspections: Arc<Semaphore>) -> Self {
-        Self { inspections, copies: DueCopies::default() }
+    pub fn new(inspections: Arc<Semaphore>, transfer_standbys: TransferStandbys) -> Self {
+        Self { inspections, copies: DueCopies::default(), transfer_standbys }
     }
 }
 
@@ -77,8 +78,9 @@ impl Pool for Movers {
 
     fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
         let inspections = Arc::clone(&self.inspections);
+        let transfer_standbys = self.transfer_standbys;
         match work {
-            Work::Move(account) => async move { drive(&cx, account).boxed().await }.boxed(),
+            Work::Move(account) => async move { drive(&cx, account, transfer_standbys).boxed().await }.boxed(),
             Work::Copy(account, cell) => self.copies.run((account, cell.clone()), async move {
                 copies::keep(&cx, (account, &cell), &inspections).boxed().await
             }),
@@ -93,7 +95,7 @@ impl Pool for Movers {
 }
 
 /// Advances a move until it finishes or the membership of either cell changes.
-async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
+async fn drive(cx: &Context, account: AccountId, transfer_standbys: TransferStandbys) -> Result<(), CellError> {
     let stored = || {
         let record = read::moves::running(&cx.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != Purpose::Failover))
@@ -102,7 +104,8 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
     let first = addresses()?;
     let (source, target) = (cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?);
-    let mut mover = Mover::new(source, target, pace(cx), Box::new(MoveWorkers { cx: cx.clone(), account }));
+    let mut mover =
+        Mover::new(source, target, pace(cx), Box::new(MoveWorkers { cx: cx.clone(), account, transfer_standbys }));
     let mut watch = cx.directory.watch(account);
     let (directory, mut failures) = (MoveDirectory { cx, account }, Failures::default());
     while let Some(record) = stored()?.filter(|record| record.state.began == began)

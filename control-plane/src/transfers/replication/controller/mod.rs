@@ -15,7 +15,7 @@ use crate::{
     dispatch::Update,
     limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas};
 use bulkhead_moves::{
     Link,
     call::Failure,
@@ -138,11 +138,13 @@ async fn one_account(
             cx.directory.view().await.map_err(transient)?;
             let source = Source { cell, account, job };
             let destinations = plan::locate(cx, account, &buckets).map_err(transient)?;
+            let resends = plan::resends(cx, &destinations).map_err(transient)?;
             tokio::select! {
                 biased;
-                changed = relocated(cx, account, &destinations, &mut buckets_changed).boxed() => {
+                changed = relocated(cx, account, &destinations, &resends, &mut buckets_changed).boxed() => {
                     changed.map(|()| BTreeSet::new()).map_err(transient)
                 }
+                Err(error) = resend(cx, source, resends.clone()).boxed() => Err(Failure::Transient(error.to_string())),
                 unknown = retry(cx, source, &destinations, &health).boxed() => Ok(unknown),
             }
         };
@@ -155,6 +157,16 @@ async fn one_account(
             }
         }
     }
+}
+
+/// Has the source queue the versions whose replicas may be lost. It skips losses that it has handled before.
+async fn resend(cx: &Context, source: Source<'_>, resends: Vec<ResendReplicas>) -> Result<(), CellError> {
+    for mut page in resends {
+        while let Some(next) = cx.cells.resend(source.cell, source.account, &page).await? {
+            page.after = Some(next);
+        }
+    }
+    Ok(())
 }
 
 /// Keeps the job's number, so that an unreachable worker with the right destinations continues while no other can take over.
@@ -172,11 +184,12 @@ fn transient(error: DirectoryError) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Waits until the directory no longer agrees with `destinations`, or the account's allowed regions change.
+/// Waits until the directory no longer agrees with `destinations` or `resends`, or the account's allowed regions change.
 async fn relocated(
     cx: &Context,
     account: AccountId,
     destinations: &Destinations,
+    resends: &[ResendReplicas],
     buckets_changed: &mut watch::Receiver<()>,
 ) -> Result<(), DirectoryError> {
     let buckets = destinations.keys().cloned().collect();
@@ -185,7 +198,10 @@ async fn relocated(
     loop {
         let mut watches: Vec<_> =
             plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch(id)).collect();
-        if plan::locate(cx, account, &buckets)? != *destinations || regions()? != allowed {
+        if plan::locate(cx, account, &buckets)? != *destinations
+            || regions()? != allowed
+            || plan::resends(cx, destinations)? != resends
+        {
             return Ok(());
         }
         let any_account: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();

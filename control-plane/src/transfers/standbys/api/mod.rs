@@ -1,7 +1,6 @@
 //! `/v1/standbys`: records standbys, which `super::controller` maintains, and reports on failovers.
 
 pub mod copies;
-pub(crate) mod revival;
 pub mod unsent;
 
 use super::{command::StandbyCommand, endpoints};

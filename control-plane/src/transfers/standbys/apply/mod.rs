@@ -12,6 +12,7 @@ use crate::{
         keys, read,
         record::{
             Account,
+            gone::{Rescue, WrittenOffCell},
             moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, Standby},
         },
         rules::cell,
@@ -46,6 +47,15 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
                     let standby = Some(Standby { phase: Phase::Following, in_sync: Some(in_sync) });
                     set.put_copy(account, &cell, Some(&CopyRecord { standby, ..copy }))?;
                 }
+            }
+        }
+        StandbyCommand::NoteRescue { cell, rescue } => {
+            if let Some(known) = read::written_off_cell(set.view, &cell)?.filter(|known| known.rescue != Rescue::Ended)
+            {
+                if rescue == Rescue::Ended {
+                    set.note_change_of(format!("unsent writes of cell {cell}"));
+                }
+                set.put(keys::META, keys::written_off_cell(&cell), &WrittenOffCell { rescue, ..known });
             }
         }
         StandbyCommand::RemoveStandby { account, cell } => return remove(set, account, &cell),

@@ -70,7 +70,11 @@ pub(super) async fn depose(
         restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
+            let is_written_off = cx.cells.addresses(&old.cell).map_err(transient)?.is_none();
             let lost = || {
+                if is_written_off {
+                    return transient("no cell has the account but this one; restore it from a backup, if it has one");
+                }
                 let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
                 transient(format!(
                     "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run `{command}`"
@@ -114,6 +118,7 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
     // Read after the status: another failover may have given the account back to this cell.
     let view = cx.directory.view().await.map_err(transient)?;
     let is_current = match read::account(&view, old.account).map_err(transient)? {
+        _ if cx.cells.addresses(&old.cell).map_err(transient)?.is_none() => false,
         Some(known) => known.cell == old.cell,
         // A failover serves an account that the directory lacks before it records it.
         None => read::moves::copy(&view, old.account, &old.cell)

@@ -80,7 +80,9 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
         let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         series.check(target, &target.call::<Status>(&drop).await?)?;
         FailPoint::MoveStep.pass();
-        status = activation::activate(cx, target, Source::Copy, began, state.home().1, claims).await?;
+        let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
+        let source = Source::Copy(failover.map_err(transient)?.and_then(|failover| failover.in_sync));
+        status = activation::activate(cx, target, source, began, state.home().1, claims).await?;
         FailPoint::MoveStep.pass();
     }
     if !matches!(status.presence, Presence::Serving { .. }) {

@@ -5,7 +5,9 @@ mod failovers;
 mod following;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 pub mod workers;
+pub mod written_off;
 
 use super::command::StandbyCommand;
 use crate::{
@@ -17,7 +19,7 @@ use crate::{
         read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
-    limits::{COPY_RETRY_PAUSE, TROUBLE_AFTER},
+    limits::{COPY_RETRY_PAUSE, POLL_PAUSE, TROUBLE_AFTER},
     transfers::moves::{
         self,
         command::MoveCommand,
@@ -58,6 +60,7 @@ struct Seen {
     /// The account was lost and brought back after this standby was added.
     predates_loss: bool,
     is_moving: bool,
+    awaits_transfer: bool,
 }
 
 fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
@@ -67,12 +70,14 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
     };
     let home = read::account(&view, account)?.map(|known| (known.cell, known.epoch));
     let predates_loss = home.as_ref().is_some_and(|(_, epoch)| record.predates_loss(*epoch));
+    let running = read::moves::running(&view, account)?;
     Ok(Some(Seen {
         record,
         home,
         predates_loss,
         is_purged: read::tombstones::purged(&view, account)?.is_some(),
-        is_moving: read::moves::running(&view, account)?.is_some(),
+        is_moving: running.is_some(),
+        awaits_transfer: running.is_some_and(|running| transfer::is_expected(&running, cx.env.clock.wall())),
     }))
 }
 
@@ -189,6 +194,10 @@ impl Keeper<'_> {
                 return Ok(Ok(self.note(seen, Phase::Clearing, None, None).await?));
             }
             return Ok(Err(discards::predates_loss(copy, &home.cell)));
+        }
+        if phase == Phase::Clearing && seen.awaits_transfer {
+            tokio::time::sleep(POLL_PAUSE).await;
+            return Ok(Ok(()));
         }
         if phase == Phase::Clearing {
             return match self.clear(seen, Some(&home), Some(copy)).await? {

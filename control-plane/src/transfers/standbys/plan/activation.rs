@@ -1,7 +1,8 @@
 //! The one way to serve a copy that may lack changes: a standby, a kept copy or a restored backup.
 
-use crate::{context::Context, directory::read};
-use bulkhead_model::{ClaimId, Epoch, api::cell::Activation, restrictions::Subject};
+use crate::{accounts::plan::restrictions::record_loss, context::Context, directory::read};
+use bulkhead_api::InSync;
+use bulkhead_model::{ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Subject};
 use bulkhead_moves::{
     Link,
     call::{Failure, Status, Terms},
@@ -9,9 +10,10 @@ use bulkhead_moves::{
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// It was recent, so its replication rules and webhooks continue unless they are known to be removed.
-    Copy,
-    Backup,
+    /// A copy is recent, so its replication rules and webhooks continue unless they are known to be removed.
+    Copy(Option<InSync>),
+    /// With the time of the backup.
+    Backup(Timestamp),
 }
 
 /// Serves the copy `began` at `epoch`. The cell applies the restrictions and pauses deletions in the same command.
@@ -24,8 +26,14 @@ pub async fn activate(
     claims: ClaimId,
 ) -> Result<Status, Failure> {
     let Link { account, cell, .. } = link;
+    let complete_until = match source {
+        Source::Copy(in_sync) => in_sync.map(|in_sync| in_sync.at).unwrap_or_default(),
+        Source::Backup(at) => at,
+    };
+    record_loss(&cx.directory, *account, complete_until, cx.env.clock.wall()).await.map_err(transient)?;
+
     let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account));
-    let pauses_deliveries = source == Source::Backup;
+    let pauses_deliveries = matches!(source, Source::Backup(_));
     let activation =
         Activation { began, epoch, claims, restrictions: restrictions.map_err(transient)?, pauses_deliveries };
     if cx.cells.activate(cell, *account, &activation).await.map_err(transient)? {
@@ -35,7 +43,7 @@ pub async fn activate(
     // The directory enforces its own restrictions even in an older cell, but only after the activation.
     let is_of_directory = |subject: &Subject| match subject {
         Subject::DisabledKey(key) | Subject::DeletedKey(key) => key.account().is_none(),
-        other => matches!(other, Subject::Suspension | Subject::Region(_)),
+        other => matches!(other, Subject::Suspension | Subject::Region(_) | Subject::LostReplicas(_)),
     };
     if !activation.restrictions.imposed().all(is_of_directory) {
         return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));

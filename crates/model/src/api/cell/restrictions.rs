@@ -1,6 +1,6 @@
 //! The calls that exchange `Restrictions` with a cell.
 
-use crate::{AccountId, ClaimId, Epoch, restrictions::Restrictions};
+use crate::{AccountId, ClaimId, Epoch, Timestamp, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
 /// Serves a copy that may lack changes, and applies the restrictions before the first request.
@@ -31,4 +31,25 @@ pub struct PendingAccounts {
     pub paused: Vec<AccountId>,
     /// Those with versions whose replication has failed.
     pub replication_failed: Vec<AccountId>,
+    /// Those with unsent writes that no operator has merged or left to expire.
+    #[serde(default)]
+    pub unsent: Vec<AccountId>,
+    /// Why the lists could not be read.
+    pub error: Option<String>,
+}
+
+/// The owner of a replication destination went back in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaLoss {
+    pub at: Timestamp,
+    /// It still has the replicas that it had received before this time.
+    pub since: Timestamp,
+}
+
+/// Queues some of the versions whose replicas a destination may have lost. The response is the next `after`, if any.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResendReplicas {
+    pub destination: String,
+    pub losses: Vec<ReplicaLoss>,
+    pub after: Option<String>,
 }

@@ -86,6 +86,12 @@ pub struct Timers {
     /// The resources that came back without the access that the tenant had withdrawn.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn_access: Vec<String>,
+    /// The keys among `key_deletions` that are not destroyed until they are confirmed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_key_deletions: Vec<String>,
+    /// The ACLs and tags of objects that may be outdated, and therefore grant no access.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_object_access: Vec<String>,
 }
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
@@ -114,6 +120,9 @@ pub struct ConfirmRules {
     /// Also grant the withdrawn access again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_access: bool,
+    /// Only let the paused ACLs and tags of objects grant access again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub object_access: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,6 +4,7 @@ use super::{Action, Actor, Fate, Feature, Rule};
 use crate::fleet::{
     history::{DAY, History, Outcome, SKEW, Write},
     operator::WAIT,
+    oracle::{self, exemptions},
     plan::{ACCOUNTS, Step},
     scenario::Fleet,
     tenant::Request,
@@ -54,7 +55,8 @@ impl Feature for Accounts {
         fleet.sleep(500).await;
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let may_be_open = fleet.history().since(told.began, account, &["resume", "undelete"])
-            || fleet.history().setbacks(account).any(|(setback, _)| name != "suspend" || setback.to != reply.cell())
+            || exemptions::may_be_former_cell(&fleet.history(), account, reply.cell())
+            || name != "suspend" && fleet.history().since(told.began, account, &["failover", "restore"])
             || name != "suspend" && fleet.history().since(told.began, account, &["recover"]);
         fleet.require(!reply.is_done() || may_be_open, Rule::Truthful, || format!("after {name}, {id} gets {reply}"));
         // Few other actions have an effect on a closed account.
@@ -82,6 +84,7 @@ impl Feature for Accounts {
             });
             match state {
                 _ if is_back => {}
+                AccountState::Active if must_be_suspended(fleet, account).await => {}
                 AccountState::Active => continue,
                 // A recovery does not resume a purge, which has disabled the account's keys.
                 AccountState::Suspended if history().since(0, account, &["purge", "delete-account"]) => {
@@ -102,7 +105,7 @@ impl Feature for Accounts {
             }
             if is_back && state == AccountState::Active {
                 let reply = fleet.send(account, Request::new("GET", "")).await;
-                let is_served = reply.is_done() && history().setbacks(account).all(|(one, _)| one.to == reply.cell());
+                let is_served = reply.is_done() && !exemptions::may_be_former_cell(&history(), account, reply.cell());
                 fleet.require(!is_served, Rule::StaysDeleted, || format!("account {id} is served after its purge"));
             }
             result = Err(format!("account {id} is {state:?}{}", if is_back { " after its purge" } else { "" }));
@@ -113,6 +116,12 @@ impl Feature for Accounts {
     fn fate(&self, history: &History, write: &Write, now: u64) -> Fate {
         Fate::MayBeRemoved.when(may_be_purged(history, write.account, now))
     }
+}
+
+async fn must_be_suspended(fleet: &Fleet, account: usize) -> bool {
+    let last = fleet.history().of(account, &["suspend"]).filter(|one| one.is_done()).last().cloned();
+    let Some(last) = last.filter(|last| !fleet.history().since(last.began, account, &["resume"])) else { return false };
+    !oracle::is_operator_record_lost(fleet, &last, &[&format!("{} Suspension", fleet.id(account))]).await
 }
 
 pub fn may_be_purged(history: &History, account: usize, now: u64) -> bool {

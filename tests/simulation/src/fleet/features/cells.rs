@@ -1,8 +1,8 @@
 //! Cells are stamped, lost and written off.
 
-use super::{Action, Actor, Fate, Feature, Rule, backups, standbys};
+use super::{Action, Actor, Feature, Rule, backups, standbys};
 use crate::fleet::{
-    history::{History, Outcome, Write},
+    history::Outcome,
     operator::WAIT,
     plan::{ACCOUNTS, Step},
     programs::{Cell, REGIONS, number, region},
@@ -54,13 +54,6 @@ impl Feature for Cells {
             result = Err(format!("cell c{cell} is {:?}", one.state));
         }
         result
-    }
-
-    fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
-        // Backups and standbys check that an account that they protect is not missing.
-        let put = &history.events[write.event];
-        let has_no_copy = history.missing.contains(&write.account) || history.may_be_undone(put);
-        Fate::MayBeDestroyed.when(has_no_copy && history.has_lost_cell_since(put))
     }
 
     async fn check(&self, fleet: &Fleet) {

@@ -1,11 +1,11 @@
 //! The first cell is erasure-coded, so transfers and backups read shards and cross between both kinds of cell.
 
-use super::{Action, Actor, Feature, Rule, disks::has_damage, outages::outage};
+use super::{Action, Actor, Feature, Rule, outages::outage};
 use crate::{
     bays::Defect,
     coding::audit::{self, Node},
     fleet::{
-        history::MINUTE, plan::Step, programs::Program, provisioner::SPARE_HOSTS, scenario::Fleet,
+        history::MINUTE, oracle::exemptions, plan::Step, programs::Program, provisioner::SPARE_HOSTS, scenario::Fleet,
         shape::ERASURE_CODING,
     },
     host::Down,
@@ -100,7 +100,7 @@ impl Feature for Replacement {
 }
 
 fn has_intact_coded_cell(fleet: &Fleet) -> bool {
-    fleet.shape.is_coded(1) && fleet.provisioner.cells().contains(&1) && !has_damage(fleet)
+    fleet.shape.is_coded(1) && fleet.provisioner.cells().contains(&1) && !exemptions::has_damage(&fleet.history())
 }
 
 /// Lets time pass until coding has finished, and returns the number of coded blobs.

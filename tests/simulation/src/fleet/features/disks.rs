@@ -4,7 +4,8 @@ use super::{Action, Actor, Feature, Rule, leaks, objects, outages::outage};
 use crate::{
     bays::{Bays, Defect, INSTALLED, bay_of, mount_point},
     fleet::{
-        plan::{ACCOUNTS, Step},
+        oracle::exemptions,
+        plan::Step,
         programs::{Cell, Program},
         scenario::Fleet,
         shape::SEVERAL_DISKS,
@@ -199,16 +200,12 @@ async fn bays_in_service(server: &Server) -> Result<Vec<usize>, String> {
     Ok(list(server).await?.into_iter().filter(|(_, disk)| disk.state.is_in_service()).map(|(bay, _)| bay).collect())
 }
 
-pub fn has_damage(fleet: &Fleet) -> bool {
-    (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["damage-chunk"]))
-}
-
 /// Puts blank disks into service, and retries those that had errors. Hung and unmounted disks must return by themselves.
 async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<(), String> {
     for (bay, disk) in list(server).await?.into_iter().filter(|(bay, _)| server.bays.defect(*bay).is_none()) {
         let arguments = format!("{} {}", server.name, mount_point(bay).display());
         if server.bays.is_blank(bay) {
-            let lost = if has_damage(fleet) { "--lost" } else { "" };
+            let lost = if exemptions::has_damage(&fleet.history()) { "--lost" } else { "" };
             fleet.command(REPLACE, None, format!("disk replace {arguments} {lost} --yes")).await;
         } else if matches!(disk.state, NodeDiskState::Failed | NodeDiskState::Suspect) {
             fleet.command("retry-disk", None, format!("disk add {arguments}")).await;
@@ -245,7 +242,9 @@ async fn check_outage(fleet: &Fleet, server: &Server, defective: &[usize]) -> Re
 pub async fn has_all_copies(fleet: &Fleet, host: HostId) -> Result<(), String> {
     let (replica, chunks) = fleet.world.with(move |world| world.stores(host)).await.ok_or("the node is down")?;
     match absent(&replica, &chunks).len() {
-        missing @ 1.. if !has_damage(fleet) => Err(format!("host {host} lacks {missing} chunks")),
+        missing @ 1.. if !exemptions::has_damage(&fleet.history()) => {
+            Err(format!("host {host} lacks {missing} chunks"))
+        }
         _ => Ok(()),
     }
 }

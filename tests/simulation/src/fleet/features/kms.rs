@@ -82,10 +82,12 @@ impl Feature for Kms {
             now >= from + WAITING_PERIOD
                 && !cancels.any(|one| one.began > known_at && one.until() < from + WAITING_PERIOD)
         };
-        // A setback may bring back a deletion that was cancelled, but starts its waiting period again.
+        // A setback may bring back a deletion that was cancelled, which the operator can then confirm.
         let is_destroyed = history.of(account, &["ScheduleKeyDeletion"]).any(|one| {
             has_waited(one.began, one.ended)
-                || history.setbacks(account).any(|(_, setback)| now >= setback.began + WAITING_PERIOD)
+                || history.setbacks(account).any(|(_, setback)| {
+                    now >= setback.began + WAITING_PERIOD && history.since(setback.began, account, &["confirm-rules"])
+                })
         });
         Fate::MayBeDestroyed.when(write.kms_key.is_some() && is_destroyed)
     }

@@ -27,6 +27,7 @@ mod locks;
 mod moves;
 mod nodes;
 mod objects;
+mod operator_revocations;
 mod outages;
 mod queues;
 mod recovery;
@@ -37,7 +38,9 @@ mod root_keys;
 mod sharing;
 mod standbys;
 mod upgrades;
+mod webhooks;
 mod workers;
+mod written_off;
 
 /// In the order in which they are set up, settled and checked.
 pub fn all() -> Vec<Box<dyn Feature>> {
@@ -46,6 +49,8 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(cells::Cells),
         Box::new(accounts::Accounts),
         Box::new(large_cells::LargeCells),
+        Box::new(written_off::WrittenOff),
+        Box::new(operator_revocations::OperatorRevocations),
         Box::<recovery::Recoveries>::default(),
         Box::new(objects::Objects),
         Box::new(coding::Coding),
@@ -60,6 +65,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::<backup_store::BackupStore>::default(),
         Box::new(backups::Backups),
         Box::<revocations::Revocations>::default(),
+        Box::<webhooks::Webhooks>::default(),
         Box::<rewind::Rewinds>::default(),
         Box::new(damage::Damage),
         Box::new(outages::Outages),
@@ -219,6 +225,7 @@ pub enum Rule {
     Resident,
     Recovered,
     StaysRevoked,
+    Reported,
 }
 
 impl fmt::Display for Rule {
@@ -241,6 +248,7 @@ impl fmt::Display for Rule {
             Self::Resident => "an account's data passes only through its allowed regions",
             Self::Recovered => "exactly the objects whose bytes survive a disaster are recovered",
             Self::StaysRevoked => "a revocation holds while any record of it survives",
+            Self::Reported => "a command or health reports every loss",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

@@ -4,6 +4,7 @@ use super::{Action, Actor, Feature, Rule};
 use crate::fleet::{
     history::Outcome,
     operator::WAIT,
+    oracle::exemptions,
     plan::{ACCOUNTS, Step},
     programs::{ROUTERS, number},
     scenario::Fleet,
@@ -62,8 +63,10 @@ impl Feature for Moves {
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let history = fleet.history();
         let others = history.of(account, &RELOCATING).filter(|event| event.until() >= told.began).count() - 1;
-        let is_there =
-            !reply.is_done() || reply.cell() == reached || others > 0 || history.setbacks(account).next().is_some();
+        let is_there = !reply.is_done()
+            || reply.cell() == reached
+            || others > 0
+            || exemptions::may_be_former_cell(&history, account, reply.cell());
         fleet.require(is_there, Rule::Truthful, || format!("{id} gets {reply} after: {}", told.text));
     }
 

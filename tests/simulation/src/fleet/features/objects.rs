@@ -4,6 +4,7 @@ use super::{Action, Actor, Fate, Feature, Rule, endpoints};
 use crate::fleet::{
     audit,
     history::{History, Write},
+    oracle::exemptions,
     plan::{ACCOUNTS, Step},
     programs::ROUTERS,
     scenario::Fleet,
@@ -91,15 +92,6 @@ impl Feature for Objects {
 
     fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
         let (name, path, began) = (write.name(), write.path(), history.events[write.event].began);
-        // A restore leaves out a bucket whose name another account has taken since the write-off, and says so.
-        let is_taken = history.since(began, 1 - write.account, &["create-bucket", "rewind", "restore", "failover"]);
-        if write.bucket == CONTESTED
-            && is_taken
-            && !history.lost.is_empty()
-            && history.since(began, write.account, &["restore"])
-        {
-            return Fate::MayBeDestroyed;
-        }
         Fate::MayBeRemoved.when(match write.version {
             Some(_) => history.of(write.account, &["delete-version"]).any(|event| event.subject == name),
             None => history
@@ -217,8 +209,7 @@ async fn get(fleet: &Fleet, write: &Write, via: Entrance) {
     let (began, path) = (fleet.now(), write.path());
     let reply = fleet.send(write.account, Request::new("GET", &path).via(via)).await;
     let history = fleet.history();
-    // A cell that is cut off from a forced failover still answers.
-    let is_current = reply.cell().is_some() && history.setbacks(write.account).all(|(one, _)| one.to == reply.cell());
+    let is_current = reply.cell().is_some() && !exemptions::may_be_former_cell(&history, write.account, reply.cell());
     if let Some(expected) = history.current(write.account, &path, (began, fleet.now())).filter(|_| is_current) {
         audit::compare(fleet, Rule::OneWriter, &path, expected, &reply);
     }

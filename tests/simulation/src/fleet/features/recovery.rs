@@ -4,6 +4,7 @@ use super::{Action, Actor, Feature, Rule, cells, leaks::ask, outages::outage};
 use crate::{
     fleet::{
         history::Outcome,
+        oracle::{copies::Inventory, exemptions},
         plan::Step,
         programs::{Program, ROUTERS, data},
         scenario::Fleet,
@@ -96,12 +97,10 @@ impl Recoveries {
     }
 }
 
-/// A recovery must wait for a lost cell until the operator writes it off. Disks that went back in time may go unnoticed.
+/// A recovery must wait for a lost cell until the operator writes it off.
 fn check_all_heard(fleet: &Fleet, event: usize, is_announced: bool) {
     let history = fleet.history();
-    let is_excused = !is_announced
-        || history.since(0, 0, &["write-off", "retire", "drain"])
-        || history.of(0, &["recover"]).count() > 1;
+    let is_excused = exemptions::may_skip_lost_cell(&history, is_announced);
     for (cell, _) in history.lost.iter().filter(|(_, at)| **at <= history.events[event].began) {
         fleet.require(is_excused, Rule::Truthful, || format!("the recovery has finished without cell c{cell}"));
     }
@@ -120,6 +119,8 @@ async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
         });
         let nodes = nodes.clone();
         fleet.world.order(move |world| replace(world, &nodes, &source).expect("a writable directory"));
+        let cells = fleet.world.with(|world| Inventory::of(world, |_| true)).await;
+        fleet.history_mut().at_recoveries.push((fleet.now(), cells));
         fleet.sleep(1_000).await;
         fleet.execute("health").await;
     };

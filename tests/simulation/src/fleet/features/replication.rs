@@ -4,11 +4,13 @@ use super::{Action, Actor, Fate, Feature, Rule, accounts, objects};
 use crate::fleet::{
     audit,
     history::Write,
+    oracle,
     plan::{ACCOUNTS, Step},
     scenario::Fleet,
     tenant::Request,
 };
 use async_trait::async_trait;
+use std::collections::BTreeSet;
 
 const TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
     {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sts:AssumeRole"}]}"#;
@@ -19,6 +21,11 @@ fn iam(action: &str, parameter: &str, value: &str) -> Request {
     Request::action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
+async fn has_status(fleet: &Fleet, write: &Write, status: &str) -> bool {
+    let reply = fleet.send(write.account, Request::of_version("HEAD", write, None)).await;
+    reply.header("x-amz-replication-status") == Some(status)
+}
+
 /// The versions with this replication status.
 async fn versions(fleet: &Fleet, status: &str) -> Vec<Write> {
     let mut found = Vec::new();
@@ -27,8 +34,7 @@ async fn versions(fleet: &Fleet, status: &str) -> Vec<Write> {
         let mut all = fleet.history().acknowledged(account);
         all.retain(|write| write.version.is_some() && fleet.history().events[write.event].ended >= since);
         for write in all.into_iter().filter(|write| audit::fate(fleet, write) != Fate::MayBeDestroyed) {
-            let reply = fleet.send(account, Request::of_version("HEAD", &write, None)).await;
-            found.extend((reply.header("x-amz-replication-status") == Some(status)).then_some(write));
+            found.extend(has_status(fleet, &write, status).await.then_some(write));
         }
     }
     found
@@ -68,20 +74,26 @@ impl Feature for Replication {
     }
 
     async fn check(&self, fleet: &Fleet) {
+        for account in BTreeSet::from_iter(versions(fleet, "FAILED").await.iter().map(|write| write.account)) {
+            oracle::check_risk_reported(fleet, format!("replication of account {}", fleet.id(account))).await;
+        }
+
         for write in versions(fleet, "COMPLETED").await {
             let destination = 1 - write.account;
-            let may_be_lost = {
-                let history = fleet.history();
-                history.missing.contains(&destination)
-                    || history.setbacks(destination).next().is_some()
-                    || accounts::may_be_purged(&history, destination, fleet.now())
-            };
-            if !may_be_lost {
-                let replica = Write { bucket: format!("replicas-{destination}"), ..write };
-                let reply = fleet.insist(destination, Request::of_version("GET", &replica, None)).await;
-                fleet.count("replicas".into());
-                fleet.require(reply.body == replica.body(), Rule::Readable, || format!("{}: {reply}", replica.name()));
+            if fleet.history().missing.contains(&destination)
+                || accounts::may_be_purged(&fleet.history(), destination, fleet.now())
+            {
+                continue;
             }
+            let replica = Write { bucket: format!("replicas-{destination}"), ..write.clone() };
+            let is_truthful = async || {
+                let reply = fleet.insist(destination, Request::of_version("GET", &replica, None)).await;
+                let is_right = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
+                if is_right { Ok(()) } else { Err(reply.to_string()) }
+            };
+            let found = fleet.eventually(is_truthful).await;
+            fleet.count("replicas".into());
+            fleet.require(found.is_ok(), Rule::Readable, || format!("{}: {found:?}", replica.name()));
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Tenants revoke keys, policies and share links. None works again while any record of the revocation survives.
 
-use super::{Action, Actor, Feature, Rule, objects, recovery};
+use super::{Action, Actor, Feature, Rule, objects};
 use crate::fleet::{
+    oracle,
     plan::Step,
     scenario::Fleet,
     tenant::{Reply, Request, elements},
@@ -78,15 +79,6 @@ async fn grant(fleet: &Fleet, kind: Kind) -> Access {
     Access { name, probe, revocation, marker }
 }
 
-/// Whether the directory lacks the revocation, and a fault or command may have destroyed the cells' records of it.
-async fn may_be_forgotten(fleet: &Fleet, marker: String) -> bool {
-    let hosts = fleet.shape.control_planes();
-    let is_in_directory =
-        fleet.world.with(move |world| hosts.iter().all(|id| recovery::disk(world, *id).contains(marker.as_bytes())));
-    !is_in_directory.await
-        && (!fleet.history().lost.is_empty() || super::accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now()))
-}
-
 #[async_trait(?Send)]
 impl Feature for Revocations {
     fn actions(&self) -> Vec<Action> {
@@ -124,7 +116,9 @@ impl Feature for Revocations {
             let reply = fleet.insist(ACCOUNT, probe).await;
             if attempts.is_empty() {
                 fleet.require(reply.status != 403, Rule::Readable, || format!("{name} was not revoked: {reply}"));
-            } else if attempts.iter().any(|one| one.is_done()) && !may_be_forgotten(fleet, marker).await {
+            } else if let Some(done) = attempts.iter().find(|one| one.is_done())
+                && !oracle::is_tenant_record_lost(fleet, done, &marker).await
+            {
                 let is_refused = !reply.text().contains("NoSuchKey");
                 fleet.require(is_refused, Rule::StaysRevoked, || format!("{name} works again: {reply}"));
                 if fleet.history().setbacks(ACCOUNT).next().is_some() {

@@ -5,6 +5,7 @@ use crate::fleet::{
     audit,
     history::{DAY, History, Outcome, SKEW, Write},
     operator::WAIT,
+    oracle::exemptions,
     plan::{ACCOUNTS, Step},
     scenario::Fleet,
 };
@@ -75,7 +76,7 @@ impl Feature for Rewinds {
             let log: UndoLog = fleet.read(&format!("account undo-log {}", fleet.id(account))).await;
             let expected = self.logged_since.get().max(fleet.now() - 6 * DAY);
             let is_whole =
-                log.earliest.is_some_and(|at| at.0 <= expected) || fleet.history().setbacks(account).next().is_some();
+                log.earliest.is_some_and(|at| at.0 <= expected) || exemptions::may_lack_past(&fleet.history(), account);
             fleet.require(is_whole && log.days == 7, Rule::Readable, || {
                 format!("{} has lost its undo log: {log:?}", fleet.id(account))
             });

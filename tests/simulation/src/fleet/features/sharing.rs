@@ -4,6 +4,7 @@ use super::{Action, Actor, Feature, Rule, leaks, objects};
 use crate::{
     fleet::{
         history::{DAY, Outcome, Write},
+        oracle::exemptions,
         plan::{ACCOUNTS, Step},
         scenario::Fleet,
         tenant::{Request, elements},
@@ -91,8 +92,9 @@ impl Feature for Sharing {
         for (host, replica) in fleet.world.with(|world| world.replicas()).await {
             let view = replica.local_view();
             audit::references(&view);
-            // Unsent writes are saved at their full size. Once merged, they cannot be told from other versions.
-            for account in (0..ACCOUNTS).filter(|account| !fleet.history().since(0, *account, &["merge"])) {
+            for account in
+                (0..ACCOUNTS).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
+            {
                 let (id, mut duplicates) = (fleet.id(account), stored_twice(&view, fleet.id(account)));
                 duplicates.retain(|origin| !is_unsent(&view, id, *origin));
                 fleet.require(duplicates.is_empty(), Rule::Space, || {

@@ -1,13 +1,13 @@
 //! Accounts get standbys, fail over and back, and have their unsent writes merged.
 
 use super::{
-    Action, Actor, Fate, Feature, Rule, accounts,
+    Action, Actor, Feature, Rule,
     outages::{NOTICED_MS, outage},
 };
 use crate::fleet::{
-    history::{DAY, History, Outcome, Setback, Write},
+    history::{Outcome, Setback},
     operator::{WAIT, is_uncertain},
-    plan::{ACCOUNTS, Step},
+    plan::Step,
     programs::{number, region},
     scenario::Fleet,
 };
@@ -86,32 +86,6 @@ impl Feature for Standbys {
                 Err(format!("the standby of {} in {} is {:?}: {:?}", one.account_id, one.cell, one.state, one.why));
         }
         result
-    }
-
-    fn fate(&self, history: &History, write: &Write, now: u64) -> Fate {
-        let has_expired = history.setbacks(write.account).any(|(_, event)| now >= event.began + 30 * DAY);
-        Fate::MayBeRemoved.when(has_expired && history.may_be_undone(&history.events[write.event]))
-    }
-
-    async fn check(&self, fleet: &Fleet) {
-        let history = fleet.history();
-        for account in (0..ACCOUNTS).filter(|account| history.missing.contains(account)) {
-            for (&(_, cell), &at) in history.copied.iter().filter(|((of, _), _)| *of == account) {
-                // A move or a failover has the copy made again, and it cannot take over meanwhile.
-                let kinds = ["move", "undo", "drain", "failover", "release", "remove-standby"];
-                let lost_at = history.lost.values().max().copied().unwrap_or(0);
-                let may_be_gone = history.lost.contains_key(&cell)
-                    || lost_at > at + 6 * DAY
-                    || history.of(account, &kinds).any(|one| {
-                        one.began <= lost_at
-                            && (one.began > at || !one.is_done() || one.kind == "drain" && one.ended > at)
-                    })
-                    || accounts::may_be_purged(&history, account, fleet.now());
-                fleet.require(may_be_gone, Rule::Readable, || {
-                    format!("{} is lost despite its copy in c{cell}", fleet.id(account))
-                });
-            }
-        }
     }
 
     /// During an outage, `health` names the standby that could take over.

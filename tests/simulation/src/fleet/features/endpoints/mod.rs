@@ -4,6 +4,7 @@ mod scenarios;
 
 use super::{Action, Actor, Feature, Rule, moves::RELOCATING, objects};
 use crate::fleet::{
+    oracle::exemptions,
     plan::{ACCOUNTS, Step},
     programs::{ROUTERS, admin, number},
     scenario::Fleet,
@@ -117,7 +118,8 @@ async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
             let expected = if cell == home && !has_standby { Route::Direct } else { Route::Relayed };
             for node in fleet.shape.nodes(cell) {
                 let reply = fleet.send(fleet.index(id), Request::new("GET", "").via(Entrance::Endpoint(node))).await;
-                let is_excused = expected == Route::Direct && may_have_forgotten_standby(fleet, fleet.index(id));
+                let is_excused = expected == Route::Direct
+                    && exemptions::may_have_forgotten_standby(&fleet.history(), fleet.index(id));
                 if !reply.is_done() || reply.cell() != Some(home) || reply.route != Some(expected) && !is_excused {
                     return Err(format!("{id} gets {reply} at host {node}; expected c{home} ({expected:?})"));
                 }
@@ -125,13 +127,6 @@ async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// A recovered directory may lack a standby in a lost cell. The account's cell then keeps relaying for that standby.
-fn may_have_forgotten_standby(fleet: &Fleet, account: usize) -> bool {
-    let history = fleet.history();
-    let mut added = history.of(account, &["add-standby", "failover"]);
-    !history.lost.is_empty() && added.any(|added| history.since(added.began, account, &["recover"]))
 }
 
 /// Each write creates at most one version. Restores, rewinds and merges may copy a version.

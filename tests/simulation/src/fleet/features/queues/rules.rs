@@ -3,7 +3,8 @@
 use super::{COPIES, DEAD, Delivery, RETENTION, WORK, text};
 use crate::fleet::{
     features::{Rule, accounts, objects},
-    history::{Event, History, MINUTE, Outcome, SKEW},
+    history::{Event, History, MINUTE, Outcome},
+    oracle::{self, exemptions},
     scenario::Fleet,
 };
 use serde_json::Value;
@@ -65,8 +66,8 @@ pub fn find_acknowledged(
     let requests = history.events.iter().enumerate().skip(first);
     for (at, request) in requests.filter(|(_, event)| event.account == Some(account) && event.is_done()) {
         for &queue in destinations(account, request) {
-            let may_be_destroyed = history.may_be_undone(request) && history.has_lost_cell_since(request);
-            if may_be_destroyed || fleet.now() + MINUTE >= request.began + RETENTION {
+            let may_be_destroyed = oracle::has_no_copy(&history, request, &request.message_name());
+            if may_be_destroyed || fleet.now() + MINUTE >= retained_since(&history, account, request) + RETENTION {
                 counts.push(("messages excused", true));
                 continue;
             }
@@ -88,6 +89,15 @@ pub fn find_acknowledged(
     }
     counts.into_iter().filter(|(_, applies)| *applies).for_each(|(name, _)| fleet.count(name.into()));
     Ok(())
+}
+
+/// Retention stops while an account is suspended, and starts again afterwards.
+fn retained_since(history: &History, account: usize, request: &Event) -> u64 {
+    let in_time = request.began..request.began + RETENTION - MINUTE;
+    let suspension = history.of(account, &["suspend"]).find(|one| one.is_done() && in_time.contains(&one.ended));
+    let end =
+        suspension.and_then(|one| history.of(account, &["resume", "recover"]).find(|end| end.until() >= one.began));
+    end.map_or(request.began, |end| end.began.max(request.began))
 }
 
 /// A message must come from a request or command of its account that may have been executed.
@@ -130,14 +140,9 @@ pub fn check_deletions(fleet: &Fleet, all: &[Delivery]) {
         if history.may_be_undone(deletion) {
             continue;
         }
-        // A deposed cell may have the message too, and cannot tell that it was consumed elsewhere.
         let origin = all.iter().find(|one| one.name == deletion.subject).and_then(|one| one.origin(&history));
         let sent = origin.and_then(|at| history.events.get(at));
-        let mut setbacks = deletion.account.into_iter().flat_map(|account| history.setbacks(account));
-        if setbacks.any(|(_, setback)| {
-            setback.began <= deletion.ended
-                && sent.is_none_or(|sent| sent.began <= setback.until() || history.may_be_undone(sent))
-        }) {
+        if exemptions::may_be_redelivered(&history, sent, deletion) {
             continue;
         }
         fleet.count(DELETIONS.into());
@@ -160,9 +165,7 @@ pub fn check_sequencers(fleet: &Fleet, all: &[Delivery]) {
     for (path, first, lower) in &changes {
         for (_, second, higher) in changes.iter().filter(|(other, ..)| other == path) {
             let (first, second) = (&history.events[*first], &history.events[*second]);
-            // Only their clocks order two cells that serve an account at the same time.
-            let margin = if history.may_be_undone(first) || history.may_be_undone(second) { SKEW } else { 0 };
-            if first.until() + margin < second.began {
+            if first.until() + exemptions::sequencer_margin(&history, first, second) < second.began {
                 fleet.count(SEQUENCERS.into());
                 fleet.require(lower < higher, Rule::Caused, || {
                     format!("{} {} has sequencer {higher:X}, but follows {lower:X}", second.kind, second.subject)

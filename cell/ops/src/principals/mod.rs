@@ -1,6 +1,10 @@
 //! The users and roles that policies of buckets, roles and keys name: for clients by ARN, in a stored policy also by unique id.
 //!
-//! So a policy means the same user after a rename, and nobody once that user is deleted. Of accounts that other cells serve, only the ARN is known.
+//! So a policy means the same user after a rename, and nobody once that user is deleted.
+
+mod remote;
+
+pub use remote::RemoteIds;
 
 use super::{Caller, NodeContext, OpError, identities::IdentityError};
 use bulkhead_cell_index::{
@@ -10,23 +14,40 @@ use bulkhead_cell_index::{
 use bulkhead_model::AccountId;
 use bulkhead_policy::{InvalidPolicy, Policy, with_arns, with_ids};
 use bulkhead_replica::Reader;
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, BTreeMap};
 
-/// The text to store of a new policy.
+/// The text to store of a policy that replaces the stored text `previous`. It is final only if `remote` has no
+/// lookups to make afterwards.
 ///
 /// # Errors
 /// `MalformedPolicy` when it names a user or a role that does not exist, or has what only older versions have stored.
-pub fn to_store<R: Reader>(view: &IndexView<R>, policy: &Policy) -> Result<String, OpError> {
+pub fn to_store<R: Reader>(view: &IndexView<R>, policy: &Policy, previous: &str, remote: &RemoteIds) -> Result<String, OpError> {
     policy.check_new().map_err(malformed)?;
-    with_ids(policy.document(), |arn| id_of(view, arn))
+    with_ids(policy.document(), |arn| {
+// Federated users are nothing but a name.
+if arn.contains(":federated-user/") && !arn.contains(' ') { return Ok(None); }
+let member = Member::parse(arn).ok_or_else(|| missing(arn))?;
+if view.epoch(member.account)?.is_none() {
+return remote.id_of(member.account, arn, policy, previous);
+}
+Ok(Some(id_of(view, &member, arn)?.ok_or_else(|| missing(arn))?))
+})
 }
 
 /// The same for a call.
 ///
 /// # Errors
 /// As [`to_store`].
-pub async fn stored(cell: &NodeContext, caller: &Caller, policy: &Policy) -> Result<String, OpError> {
-    to_store(&cell.view(caller).await?, policy)
+pub async fn stored(cell: &NodeContext, caller: &Caller, policy: &Policy, previous: &str) -> Result<String, OpError> {
+    with_lookup(cell, caller, |view, remote| to_store(view, policy, previous, remote)).await
+}
+
+async fn with_lookup(cell: &NodeContext, caller: &Caller, convert: impl Fn(&IndexView, &RemoteIds) -> Result<String, OpError>) -> Result<String, OpError> {
+let remote = RemoteIds::default();
+let text = convert(&cell.view(caller).await?, &remote)?;
+if remote.is_complete() { return Ok(text); }
+remote.look_up(cell, caller).await;
+convert(&cell.view(caller).await?, &remote)
 }
 
 /// A stored policy as clients read it, for a call.
@@ -34,7 +55,7 @@ pub async fn stored(cell: &NodeContext, caller: &Caller, policy: &Policy) -> Res
 /// # Errors
 /// When the index cannot be read.
 pub async fn shown(cell: &NodeContext, caller: &Caller, stored: &str) -> Result<String, OpError> {
-    Shown::new(&cell.view(caller).await?).policy(stored)
+    with_lookup(cell, caller, |view, remote| Shown::new(view).with_remote(remote).policy(stored)).await
 }
 
 /// The error for a policy that is not valid.
@@ -42,20 +63,27 @@ pub fn malformed(why: InvalidPolicy) -> OpError {
     IdentityError::MalformedPolicy(format!("The policy is not valid: {why}.")).into()
 }
 
-/// The unique id of a user, a role or a session of a role; `None` if another cell serves its account.
-fn id_of<R: Reader>(view: &IndexView<R>, arn: &str) -> Result<Option<String>, OpError> {
-    let missing = || malformed(InvalidPolicy(format!("the principal {arn} does not exist")));
-    // Federated users are nothing but a name.
-    if arn.contains(":federated-user/") && !arn.contains(' ') {
-        return Ok(None);
-    }
-    let member = Member::parse(arn).ok_or_else(missing)?;
-    if view.account(member.account)?.is_none() {
-        return Ok(None);
-    }
-    let found = view.identity(member.account, member.kind, member.name)?.map(Found::from);
-    let found = found.filter(|found| member.arn(found) == arn).ok_or_else(missing)?;
-    Ok(Some(member.id(&found.id)))
+fn missing(arn: &str) -> OpError {
+malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
+}
+
+/// The unique ids of those `arns` that exist in an account.
+///
+/// # Errors
+/// When the index cannot be read.
+pub fn ids_of(view: &IndexView, account: AccountId, arns: Vec<String>) -> Result<BTreeMap<String, String>, OpError> {
+let mut ids = BTreeMap::new();
+for arn in arns {
+if let Some(member) = Member::parse(&arn).filter(|member| member.account == account) && let Some(id) = id_of(view, &member, &arn)? {
+ids.insert(arn, id);
+}
+}
+Ok(ids)
+}
+
+fn id_of<R: Reader>(view: &IndexView<R>, member: &Member<'_>, arn: &str) -> Result<Option<String>, OpError> {
+let found = view.identity(member.account, member.kind, member.name)?.map(Found::from);
+Ok(found.filter(|found| member.arn(found) == arn).map(|found| member.id(&found.id)))
 }
 
 /// What the ARN of a principal names.
@@ -123,12 +151,15 @@ pub struct Shown<'v, R> {
     /// The users and roles of the accounts that were searched, by id. Only needed once one has another name or is gone.
     found: HashMap<String, Found>,
     searched: HashSet<AccountId>,
+remote: Option<&'v RemoteIds>,
 }
 
 impl<'v, R: Reader> Shown<'v, R> {
     pub fn new(view: &'v IndexView<R>) -> Self {
-        Self { view, found: HashMap::new(), searched: HashSet::new() }
-    }
+        Self { view, found: HashMap::new(), searched: HashSet::new(), remote: None } }
+
+#[must_use]
+pub fn with_remote(self, remote: &'v RemoteIds) -> Self { Self { remote: Some(remote), ..self } }
 
     /// A stored policy as clients read it. Principals that are gone have their unique id instead of an ARN.
     ///
@@ -140,7 +171,9 @@ impl<'v, R: Reader> Shown<'v, R> {
 
     fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
         let Some(member) = Member::parse(arn) else { return Ok(id.to_owned()) };
-        let own_id = id.split(':').next().unwrap_or(id);
+        if self.view.epoch(member.account)?.is_none() { let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
+return Ok(if is_outdated { id } else { arn }.to_owned()); }
+let own_id = id.split(':').next().unwrap_or(id);
         let same_name = self.view.identity(member.account, member.kind, member.name)?.map(Found::from);
         let found = match same_name.filter(|found| found.id == own_id) {
             Some(found) => Some(found),
@@ -254,7 +287,7 @@ mod tests {
             (&job, session("AROA2", "job"), false),
         ] {
             let sent = policy(std::slice::from_ref(names));
-            let stored = to_store(&world.view(), &sent).expect("they exist");
+            let stored = to_store(&world.view(), &sent, "", &RemoteIds::default()).expect("they exist");
             assert_eq!(allows(&stored, who.clone()), expected, "{names} {who:?}");
             // Versions without ids have stored what was sent. That goes on by name.
             let is_of_name = who.arn() == **names || who.principal_arn() == **names;
@@ -266,7 +299,7 @@ mod tests {
     fn clients_read_todays_arns_and_the_ids_of_those_who_are_gone() {
         let mut world = world();
         let sent = policy(&all());
-        let stored = to_store(&world.view(), &sent).expect("they exist");
+        let stored = to_store(&world.view(), &sent, "", &RemoteIds::default()).expect("they exist");
         let shown = |world: &World| Shown::new(&world.view()).policy(&stored).expect("memory does not fail");
         assert_eq!(shown(&world), sent.document());
 
@@ -295,10 +328,10 @@ mod tests {
             "sts::A:assumed-role/reader",
         ] {
             let arn = format!("arn:aws:{path}").replace('A', &own.to_string());
-            let refused = to_store(&world.view(), &policy(std::slice::from_ref(&arn))).expect_err(path);
+            let refused = to_store(&world.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default()).expect_err(path);
             assert!(matches!(&refused, OpError::Identity(IdentityError::MalformedPolicy(why)) if why.contains(&arn)));
         }
         let foreign = policy(&[format!("arn:aws:iam::{}:user/eve AIDA1", account(7))]);
-        assert!(to_store(&world.view(), &foreign).is_err(), "only stored policies have ids");
+        assert!(to_store(&world.view(), &foreign, "", &RemoteIds::default()).is_err(), "only stored policies have ids");
     }
 }

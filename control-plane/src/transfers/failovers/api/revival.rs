@@ -27,7 +27,7 @@ use bulkhead_moves::{
 use bulkhead_replica::Reader;
 
 /// Has a copy serve a written-off account. Returns `None` for any other account.
-pub(crate) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
+pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
     // A deposed cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
@@ -50,6 +50,7 @@ pub(crate) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
             activated = cx.cells.link(cell, id).await?;
         }
     }
+    let mut why = "no cell was serving the account, so changes that had not reached the copy are lost".to_owned();
     let link = match activated {
         Some(link) => link,
         None => {
@@ -57,6 +58,9 @@ pub(crate) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
                 "the account was written off with cell {from} and has no complete copy; try `bulkhead backup restore {id}`"
             );
             let link = copies::choose(cx, id, wanted, none).await?.link;
+            if let Some(warning) = super::backups::compare(cx, id, &from, &link.cell, wanted.force).await? {
+                why = format!("{why}; {warning}");
+            }
             activate(cx, &link).await?;
             link
         }
@@ -71,7 +75,7 @@ pub(crate) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
         from,
         to: Some(link.cell),
         state: MoveState::Done,
-        why: Some("no cell was serving the account, so changes that had not reached the copy are lost".into()),
+        why: Some(why),
         began_at: now,
         since: now,
         by: caller::name(),
@@ -114,6 +118,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
             format!("the email address {email} now belongs to account {other}; delete that account first"),
         ));
     }
+    let in_sync = read::moves::copy(&view, id, &link.cell)?.and_then(|copy| copy.standby?.in_sync);
     let claims = read::meta(&view)?.last_claim;
     let purged_at = read::tombstones::purged(&view, id)?.map(|tombstone| tombstone.epoch);
     let newest = began.max(read::moves::newest_copy_epoch(&view, id)?);
@@ -127,7 +132,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     }
     // The account may have moved on since this copy began.
     let epoch = Epoch(purged_at.map_or(newest, |epoch| epoch.max(newest)).0 + EPOCHS_SKIPPED + 1);
-    activation::activate(cx, link, Source::Copy, began, epoch, claims).await.map(drop).map_err(failed)
+    activation::activate(cx, link, Source::Copy(in_sync), began, epoch, claims).await.map(drop).map_err(failed)
 }
 
 async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {

@@ -1,0 +1,107 @@
+//! Pauses the access that the ACLs and tags of objects grant, if some of them may have come back after a change.
+
+use super::update;
+use crate::{
+    apply::{draft::Draft, moves},
+    bookkeeping::BucketState,
+    copy,
+    format::V15,
+    keys,
+    restrictions::{self, Item, ItemKind, Paused, StoredRestriction},
+    version::Marks,
+};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    restrictions::{Entry, Restrictions, Subject},
+};
+use bulkhead_moves::Presence;
+use bulkhead_replica::StoreError;
+
+/// The kinds of access that an object with the `old` marks may have in addition.
+pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
+    let has_lost_grant = old.acl.iter().any(|grant| !new.acl.contains(grant));
+    has_lost_grant
+        .then_some(ItemKind::ObjectAcls)
+        .into_iter()
+        .chain((old.tags != new.tags).then_some(ItemKind::ObjectTags))
+}
+
+/// Records a change of either the ACL or the tags of one object.
+pub fn track(draft: &mut Draft<'_>, state: &BucketState, old: &Marks, new: &Marks) -> Result<(), StoreError> {
+    let is_tracked = draft.cell_format >= V15 && !state.owner.is_reserved();
+    let Some(kind) = differences(old, new).next().filter(|_| is_tracked) else { return Ok(()) };
+    let Presence::Serving { epoch } = moves::residence(draft, state.owner)?.presence else { return Ok(()) };
+    let bucket = state.name.clone();
+    let subject = if kind == ItemKind::ObjectAcls {
+        Subject::ObjectAcls { bucket, epoch }
+    } else {
+        Subject::ObjectTags { bucket, epoch }
+    };
+
+    let now = draft.time();
+    let row = keys::restrictions::entry(state.owner, &subject);
+    let Some(StoredRestriction(_, known)) = draft.get(&row)? else {
+        return update(draft, state.owner, |record| record.impose(subject, now));
+    };
+    // The record does not grow, so a frequent call need not read all of it.
+    let imposed = now.max(Timestamp(known.imposed.0 + 1));
+    draft.put(row, &StoredRestriction(subject, Entry { imposed, is_lifted: false }));
+    Ok(())
+}
+
+/// A rewind or a restore of objects has brought back ACLs or tags of these kinds, from the time `target` or later.
+pub fn restrict_revived(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    bucket: &str,
+    kinds: &[ItemKind],
+    target: Timestamp,
+) -> Result<(), StoreError> {
+    if kinds.is_empty() {
+        return Ok(());
+    }
+    let since = restrictions::of(draft.view(), account)?.filter(|_, entry| entry.imposed >= target);
+    let mut items = affected(draft, account, &since)?;
+    items.retain(|item| item.name == bucket.as_bytes() && kinds.contains(&item.kind));
+    pause(draft, account, items)
+}
+
+/// Applies restrictions that the account's objects do not reflect.
+pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
+    pause(draft, account, affected(draft, account, new)?)
+}
+
+fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Vec<Item>, StoreError> {
+    let mut items = Vec::new();
+    for subject in restrictions.imposed() {
+        if let Subject::ObjectAcls { bucket, .. } = subject {
+            items.push(Item::new(ItemKind::ObjectAcls, bucket));
+        } else if let Subject::ObjectTags { bucket, .. } = subject {
+            items.push(Item::new(ItemKind::ObjectTags, bucket));
+        } else if *subject == Subject::Forgotten {
+            for (bucket, _) in copy::buckets(draft.view(), account)? {
+                items.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags].map(|kind| Item::new(kind, &bucket)));
+            }
+        }
+    }
+    Ok(items)
+}
+
+fn pause(draft: &mut Draft<'_>, account: AccountId, items: Vec<Item>) -> Result<(), StoreError> {
+    for item in items {
+        let bucket = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?;
+        if bucket.is_some_and(|bucket| bucket.owner == account) {
+            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn resume(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>) -> Result<(), StoreError> {
+    for item in restrictions::paused(draft.view(), account)? {
+        if item.is_object_access() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
+            draft.delete(keys::restrictions::paused(account, &item));
+        }
+    }
+    Ok(())
+}

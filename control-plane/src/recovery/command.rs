@@ -1,0 +1,36 @@
+//! The command that restores configuration from the recovery notes. The format is frozen.
+
+use crate::directory::{command::CommandSet, format::V13, record::rollout::BuildRollout};
+use bulkhead_api::ConfiguredValues;
+use bulkhead_model::{AccountId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotedSetting {
+    pub name: String,
+    pub version: u64,
+    pub values: ConfiguredValues,
+}
+
+/// Takes over the records that are newer than the directory's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreConfiguration {
+    pub noted_at: Timestamp,
+    pub settings: Vec<NotedSetting>,
+    /// The bucket names of written-off accounts.
+    pub reserved_names: Vec<(String, AccountId)>,
+    /// It decides which build a process runs.
+    pub rollout: Option<BuildRollout>,
+}
+
+impl CommandSet for RestoreConfiguration {
+    const TAG: Option<u32> = Some(68);
+
+    fn version(&self) -> u8 {
+        V13
+    }
+
+    fn name(&self) -> String {
+        "RestoreConfiguration".into()
+    }
+}

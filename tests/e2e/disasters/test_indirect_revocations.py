@@ -1,0 +1,133 @@
+"""Access stays withdrawn if no call revoked it by name, or if only one place still knows of the revocation."""
+
+from pathlib import Path
+
+import pytest
+from support.disasters import (
+    back_up,
+    is_in_index,
+    recover_directory,
+    snapshot,
+    write_off,
+)
+from support.errors import DENIED, outcome
+from support.fleet import moment, one_cell, read, wait
+from support.identities import accounts_in_two_cells, create_user
+from support.policies import SECRET, allow, deny_if, policy, tags
+from support.unsent import fail_over_without
+
+pytestmark = pytest.mark.release
+
+
+def fetch_restrictions(fleet, account):
+    """A change of an account's settings makes the directory fetch its restrictions."""
+    fleet.run("account", "quota", account.id, "--bytes", "1GiB")
+
+
+@one_cell
+def test_bucket_that_was_recreated_without_its_policy_stays_private(fleet, account):
+    guest = fleet.account("guest")
+    account.bucket("data")
+    grant = allow("s3:ListBucket", "arn:aws:s3:::data", Principal={"AWS": guest.id})
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    account.s3.delete_bucket(Bucket="data")
+    account.bucket("data")
+
+    fleet.run("account", "rewind", account.id, "--at", before, "--yes")
+
+    assert outcome(guest.s3.list_objects_v2, Bucket="data") == DENIED
+
+
+@one_cell
+def test_narrowed_replication_and_removed_notifications_do_not_resume(fleet, account):
+    s3 = account.s3
+    for bucket in ("data", "mirror"):
+        account.bucket(bucket, versions=True)
+    account.replicate("data", "mirror")
+    rule = {"Events": ["s3:ObjectCreated:*"], "TopicArn": account.client("sns").create_topic(Name="news")["TopicArn"]}
+    s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={"TopicConfigurations": [rule]})
+    fleet.standby(account)
+
+    def withdraw():
+        replication = s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
+        replication["Rules"][0]["Filter"] = {"Prefix": "public/"}
+        s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=replication)
+        s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={})
+        fetch_restrictions(fleet, account)
+
+    fail_over_without(fleet, account, withdraw)
+
+    s3.put_object(Bucket="data", Key="private")
+    assert "ReplicationStatus" not in s3.head_object(Bucket="data", Key="private")
+    assert "TopicConfigurations" not in s3.get_bucket_notification_configuration(Bucket="data")
+
+
+@one_cell
+def test_bucket_restore_does_not_lift_a_denial_by_tag(fleet, account):
+    user = create_user(account, "reader", policy(allow(), deny_if("s3:GetObject", SECRET)))
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    back_up(fleet, account)
+    account.s3.put_object_tagging(Bucket="data", Key="k", Tagging={"TagSet": tags(**{"class": "secret"})})
+
+    fleet.run("backup", "restore", account.id, "--bucket", "data", "--yes")
+
+    assert read(user.s3, "data", "k") == DENIED
+
+
+def test_written_off_account_keeps_its_names_and_suspension_without_the_directory(fleet):
+    account, neighbour = accounts_in_two_cells(fleet)
+    account.bucket("reserved")
+    back_up(fleet, account)
+    fleet.run("account", "suspend", account.id)
+    write_off(fleet, account.cell())
+    wait("the restrictions in the target", lambda: any(Path(fleet.backups).rglob("*.restrictions")))
+    wait("the cell's note of the name", lambda: is_in_index(fleet, neighbour.cell(), '["reserved",'))
+
+    recover_directory(fleet, "--from-cells")
+
+    assert outcome(neighbour.s3.create_bucket, Bucket="reserved") == "BucketAlreadyExists"
+    fleet.run("backup", "restore", account.id, "--yes")
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+
+
+@one_cell
+def test_failover_applies_revocations_that_only_a_backup_has(fleet, account):
+    user = create_user(account, "leaver", policy(allow()))
+    fleet.standby(account)
+    fleet.backup_target()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    back_up(fleet, account)
+    fleet.nodes("kill", "c1")
+    fleet.nodes("start", "c3")
+    fleet.lose_directory()
+    fleet.fails("control-plane", "recover", older, "--wait", 1)
+    wait("the standby's cell", lambda: fleet.run("control-plane", "recovery", "--finish"))
+
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    wait("the standby to serve", account.s3.list_buckets)
+    assert outcome(user.s3.list_buckets) == DENIED
+
+
+@one_cell
+def test_token_that_a_revoked_one_creates_during_a_recovery_is_deleted(fleet):
+    token = Path(fleet.dir, "former.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
+    older = snapshot(fleet)
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    fleet.nodes("kill", "c1")
+    fleet.lose_directory()
+    fleet.fails("control-plane", "recover", older, "--wait", 1)
+    wait("the snapshot", lambda: fleet.run("--token-file", token, "token", "create", "--name", "new", "--role", "admin"))
+
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]
