@@ -93,6 +93,7 @@ fn describe(item: &Item) -> String {
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",
         ItemKind::ObjectTags => "tags of the objects in bucket",
         ItemKind::Notifications => "notifications of bucket",
+        ItemKind::BucketTags => "tags of bucket",
         ItemKind::Policy => "policy",
         ItemKind::Group => "group",
         ItemKind::User => "user",

@@ -42,8 +42,8 @@ impl Deliveries {
 
         // Joins the two periods that are closest for their age, so that recent ones stay short.
         let age_per_length = |at: &usize| {
-            let start = self.periods[at.saturating_sub(2)].end.0;
-            now.0.saturating_sub(start) * 100 / (self.periods[*at].end.0 - start)
+            let start = at.checked_sub(2).map_or(self.periods[0].oldest, |before| self.periods[before].end).0;
+            now.0.saturating_sub(start) * 100 / self.periods[*at].end.0.saturating_sub(start).max(1)
         };
         if self.periods.len() > DELIVERY_PERIODS_MAX
             && let Some(at) = (1..self.periods.len()).max_by_key(age_per_length)

@@ -10,11 +10,12 @@ from support.disasters import (
     snapshot,
     write_off,
 )
-from support.errors import DENIED, outcome
+from support.errors import DENIED, OK, outcome
 from support.fleet import moment, one_cell, read, wait
 from support.identities import accounts_in_two_cells, create_user
 from support.policies import SECRET, allow, deny_if, policy, tags
-from support.unsent import fail_over_without
+from support.sessions import role, tenant
+from support.unsent import fail_over_without, merge
 
 pytestmark = pytest.mark.release
 
@@ -131,3 +132,53 @@ def test_token_that_a_revoked_one_creates_during_a_recovery_is_deleted(fleet):
 
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
     assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]
+
+
+def test_changes_of_attributes_that_policies_test_survive_a_restore(fleet):
+    account = tenant(fleet, "data")
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="jobs", tags={"open": "yes"})["QueueUrl"]
+    name = role(account).split("/")[1]
+    account.iam.update_role(RoleName=name, MaxSessionDuration=7200)
+    conditions = {
+        "tagged": {"StringNotEquals": {"aws:PrincipalTag/left": "yes"}},
+        "moved": {"ArnLike": {"aws:PrincipalArn": "arn:aws:iam::*:user/moved"}},
+        "renamed": {"StringEquals": {"aws:username": "renamed"}},
+        "sender": {"StringEquals": {"aws:ResourceTag/open": "yes"}},
+    }
+    users = [create_user(account, user, policy(allow(Condition=test))) for user, test in conditions.items()]
+
+    def outcomes():
+        return {outcome(user.client("sqs").send_message, QueueUrl=url, MessageBody="job") for user in users}
+
+    assert outcomes() == {OK}
+    back_up(fleet, account)
+    account.iam.tag_user(UserName="tagged", Tags=tags(left="yes"))
+    account.iam.update_user(UserName="moved", NewPath="/former/")
+    account.iam.update_user(UserName="renamed", NewUserName="former")
+    account.iam.update_role(RoleName=name, MaxSessionDuration=3600)
+    sqs.untag_queue(QueueUrl=url, TagKeys=["open"])
+    fetch_restrictions(fleet, account)
+    write_off(fleet, account.cell())
+
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    wait("the account", account.s3.list_buckets)
+    assert outcomes() == {DENIED}
+    assert account.iam.get_role(RoleName=name)["Role"]["MaxSessionDuration"] == 3600
+
+
+@one_cell
+def test_merged_write_does_not_lift_a_later_denial_by_tag(fleet, account):
+    user = create_user(account, "reader", policy(allow(), deny_if("s3:GetObject", SECRET)))
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"sent")
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: account.s3.put_object(Bucket="data", Key="k", Body=b"unsent"))
+    account.s3.put_object_tagging(Bucket="data", Key="k", Tagging={"TagSet": tags(**{"class": "secret"})})
+    fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+    assert merge(fleet, account) == {}
+
+    assert (read(account.s3, "data", "k"), read(user.s3, "data", "k")) == (b"unsent", DENIED)

@@ -192,8 +192,9 @@ def test_rewind_restores_withdrawn_access_on_request_but_no_session_of_a_deleted
 
 @pytest.mark.parametrize("way_back", ["rewind", pytest.param("restore", marks=pytest.mark.release)])
 def test_object_acls_and_tags_that_come_back_grant_nothing(fleet, way_back):
-    account = owner(fleet)
-    guest = fleet.account("guest")
+    account, guest = accounts_in_two_cells(fleet)
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=SECRET)
     is_open = {"StringEquals": {"s3:ExistingObjectTag/class": "open"}}
     user = create_user(account, "reader", policy(allow("s3:GetObject", Condition=is_open)))
     s3 = account.s3

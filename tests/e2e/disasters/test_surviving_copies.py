@@ -125,16 +125,38 @@ def test_returned_cell_keeps_an_account_without_a_backup_until_it_is_given_up(fl
         wait("the end of the rescue", lambda: "saved or given up" in health(fleet))
 
 
-def test_replicas_that_a_restored_destination_lacks_are_sent_again(fleet):
+def replicating_accounts(fleet):
     source, destination = accounts_in_two_cells(fleet)
     source.bucket("data", versions=True)
     destination.bucket("mirror", versions=True)
     grant = allow("s3:Replicate*", "arn:aws:s3:::mirror/*", Principal={"AWS": source.id})
     destination.s3.put_bucket_policy(Bucket="mirror", Policy=policy(grant))
     source.replicate("data", "mirror")
-    back_up(fleet, destination)
+    return source, destination
+
+
+def replication_status(source):
+    return source.s3.head_object(Bucket="data", Key="k")["ReplicationStatus"]
+
+
+def replicate_one(source):
     source.s3.put_object(Bucket="data", Key="k", Body=b"body")
-    wait("the replica", lambda: source.s3.head_object(Bucket="data", Key="k")["ReplicationStatus"] == "COMPLETED")
+    wait("the replica", lambda: replication_status(source) == "COMPLETED")
+
+
+def test_lost_replica_that_may_not_enter_the_new_region_has_failed(fleet):
+    source, destination = replicating_accounts(fleet)
+    fleet.standby(destination)
+
+    fail_over_without(fleet, destination, lambda: replicate_one(source))
+
+    wait("the new status", lambda: replication_status(source) == "FAILED")
+
+
+def test_replicas_that_a_restored_destination_lacks_are_sent_again(fleet):
+    source, destination = replicating_accounts(fleet)
+    back_up(fleet, destination)
+    replicate_one(source)
 
     write_off(fleet, destination.cell())
     fleet.run("backup", "restore", destination.id, "--yes")

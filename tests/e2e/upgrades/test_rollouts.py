@@ -41,8 +41,9 @@ def another_build(fleet):
 @one_cell
 def test_expired_wait_fails_and_a_recovered_directory_knows_the_last_rollout(fleet):
     older = snapshot(fleet)
-    start = ("rollout", "start", "--build", another_build(fleet), "--bake-seconds", 1, "--requests", 0)
+    start = ("rollout", "start", "--build", another_build(fleet), "--bake-seconds", 1, "--requests", 1)
     fleet.fails(*start, "--wait", 1)
+    assert fleet.json("rollout", "status")["rollout"]
     fleet.run(*start, "--wait", 3 * DEADLINE_SECONDS)
     build = fleet.json("rollout", "status")["rollout"]["build"]
     wait("the cell's note", lambda: is_in_index(fleet, "c1", '"state":"finished"'))

@@ -3,6 +3,7 @@
 
 use super::{
     Item, ItemKind,
+    attributes::{self, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
     statements::{self, Document},
     withdrawals::Withdrawals,
 };
@@ -16,7 +17,7 @@ use crate::{
     notification::Notifications,
     queue::{Queue, blocked, topic::Topic},
     replication::Replication,
-    version::Tags,
+    version::{BucketTags, Tags},
 };
 use bulkhead_model::{
     AccountId,
@@ -30,8 +31,6 @@ use std::collections::BTreeSet;
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
-/// Follows an identity's id in the scope of the tags that it has gained.
-pub const TAGS_SCOPE: &str = " tags";
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
@@ -65,6 +64,7 @@ impl Filter {
         let stored = match &value {
             Some(stored) => stored.clone(),
             None if item.kind == ItemKind::BucketAccess => format::encode(&BucketAccess::default()).into(),
+            None if item.kind == ItemKind::BucketTags => format::encode(&BucketTags::default()).into(),
             None => return Ok(None),
         };
 
@@ -86,10 +86,12 @@ impl Filter {
             ItemKind::Queue if item.is_webhook() => {
                 return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
             }
-            ItemKind::Queue => {
-                edit(&stored, |queue: &mut Queue| self.policy_attribute(&scope("queue"), &mut queue.attributes))?
-            }
+            ItemKind::Queue => edit(&stored, |queue: &mut Queue| {
+                self.tags(&scope("queue"), &mut queue.tags);
+                self.policy_attribute(&scope("queue"), &mut queue.attributes);
+            })?,
             ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
+                self.tags(&scope("topic"), &mut topic.tags);
                 self.policy_attribute(&scope("topic"), &mut topic.attributes);
                 topic.subscriptions.retain(|one| self.is_current(&scope("topic"), format!("subscription {}", one.id)));
             })?,
@@ -107,6 +109,9 @@ impl Filter {
                     self.is_current(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
                 });
             })?,
+            ItemKind::BucketTags => {
+                edit(&stored, |BucketTags(tags): &mut BucketTags| self.tags(&scope("bucket"), tags))?
+            }
             ItemKind::AccessKey => edit(&stored, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?,
             ItemKind::Lifecycle | ItemKind::ObjectAcls | ItemKind::ObjectTags | ItemKind::KeyDeletion => None,
         };
@@ -121,8 +126,8 @@ impl Filter {
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
         let denied_before = denials_of(rows, account, &identity)?;
-        let tags = identity.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let lacks_tag = !self.missing_denials(&format!("{id}{TAGS_SCOPE}"), tags).is_empty();
+        let is_outdated =
+            !self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity)).is_empty();
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups.retain(|name| self.keeps(&id, format!("group {name}")));
@@ -130,13 +135,17 @@ impl Filter {
         identity.policies.retain(|policy| !policy.document.is_empty());
         if let Some(role) = &mut identity.role {
             self.required_policy(&format!("{id} trust"), &mut role.trust);
+            let limits =
+                self.missing_denials(&format!("{id}{SESSION_DURATION}"), vec![role.session_seconds_max.to_string()]);
+            role.session_seconds_max =
+                limits.iter().flat_map(|seconds| seconds.parse()).fold(role.session_seconds_max, u32::min);
         }
 
         // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
         let present = denials_of(rows, account, &identity)?;
         let mut missing: BTreeSet<_> = denied_before.into_iter().filter(|one| !present.contains(one)).collect();
-        // A tag can grant access as well as deny it, so it is not added.
-        missing.extend((lacks_tag && !present.iter().any(|one| one == DENY_ALL)).then(|| DENY_ALL.to_owned()));
+        // A new name or tag can grant access as well as deny it, so it is not taken over.
+        missing.extend((is_outdated && !present.iter().any(|one| one == DENY_ALL)).then(|| DENY_ALL.to_owned()));
         missing.extend(self.missing_denials(&id, present));
         if !missing.is_empty() {
             let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
@@ -149,6 +158,7 @@ impl Filter {
 
     fn kms_key(&mut self, key: &mut NamedKey) {
         let scope = format!("key {}", key.id);
+        self.tags(&scope, &mut key.tags);
         self.required_policy(&scope, &mut key.policy);
         if self.block(&scope, "use", key.state != KeyState::Enabled) && key.state == KeyState::Enabled {
             key.state = KeyState::Disabled;
@@ -182,6 +192,15 @@ impl Filter {
         };
         if after != before {
             access.block = Some(after);
+        }
+    }
+
+    /// Gives a resource its latest tags.
+    fn tags(&mut self, scope: &str, tags: &mut Tags) {
+        let scope = format!("{scope}{OF_RESOURCE}");
+        tags.retain(|tag| self.is_current(&scope, attributes::of_resource(tag)));
+        for missing in self.missing_denials(&scope, tags.iter().map(attributes::of_resource).collect()) {
+            attributes::set(tags, &missing);
         }
     }
 

@@ -3,6 +3,7 @@
 //! The index records every withdrawal of access. When older rows come back, or newer restrictions arrive, it changes
 //! the rows to comply. Requests therefore read the restrictions only for sessions, which have no rows.
 
+pub(crate) mod attributes;
 pub(crate) mod grants;
 mod statements;
 pub(crate) mod withdrawals;
@@ -65,6 +66,7 @@ pub enum ItemKind {
     Lifecycle,
     AccessKey,
     Notifications,
+    BucketTags,
     /// The ACLs of all objects in a bucket. This kind and the following ones have no row, and can only be paused.
     ObjectAcls,
     ObjectTags,

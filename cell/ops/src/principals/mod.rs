@@ -27,7 +27,7 @@ pub fn to_store<R: Reader>(view: &IndexView<R>, policy: &Policy, previous: &str,
 // Federated users are nothing but a name.
 if arn.contains(":federated-user/") && !arn.contains(' ') { return Ok(None); }
 let member = Member::parse(arn).ok_or_else(|| missing(arn))?;
-if view.epoch(member.account)?.is_none() {
+if is_remote(view, member.account)? {
 return remote.id_of(member.account, arn, policy, previous);
 }
 Ok(Some(id_of(view, &member, arn)?.ok_or_else(|| missing(arn))?))
@@ -62,6 +62,8 @@ pub async fn shown(cell: &NodeContext, caller: &Caller, stored: &str) -> Result<
 pub fn malformed(why: InvalidPolicy) -> OpError {
     IdentityError::MalformedPolicy(format!("The policy is not valid: {why}.")).into()
 }
+
+fn is_remote<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> { Ok(view.account(account)?.is_none() || view.is_withheld(account)?) }
 
 fn missing(arn: &str) -> OpError {
 malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
@@ -171,7 +173,7 @@ pub fn with_remote(self, remote: &'v RemoteIds) -> Self { Self { remote: Some(re
 
     fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
         let Some(member) = Member::parse(arn) else { return Ok(id.to_owned()) };
-        if self.view.epoch(member.account)?.is_none() { let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
+        if is_remote(self.view, member.account)? { let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
 return Ok(if is_outdated { id } else { arn }.to_owned()); }
 let own_id = id.split(':').next().unwrap_or(id);
         let same_name = self.view.identity(member.account, member.kind, member.name)?.map(Found::from);

@@ -219,7 +219,10 @@ fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
 
     let change = ObjectChange::Tags(vec![("forgotten".into(), "by the copy".into())]);
     world.must(Command::ChangeObject { bucket: plain, key: "0/160".into(), version: None, change });
-    let difference = proof(&mut world).difference(&proof(&mut other)).expect("one tag is enough");
+    // The change also adds a restriction to the account.
+    let mut changed = proof(&mut world);
+    changed.account = own.account;
+    let difference = changed.difference(&proof(&mut other)).expect("one tag is enough");
     assert!(difference.contains("bucket plain"), "{difference}");
 }
 

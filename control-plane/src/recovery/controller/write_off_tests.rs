@@ -92,7 +92,7 @@ async fn a_write_off_that_died_at_any_point_is_finished_and_touches_no_other_cel
 }
 
 #[tokio::test]
-async fn a_lost_cell_is_removed_though_a_node_comes_back_unless_it_holds_what_was_never_given_up() {
+async fn a_returned_node_is_removed_only_after_its_writes_are_saved_or_given_up() {
     let world = World::start().await;
     world.propose(create(1, "c1")).await;
     world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
@@ -111,11 +111,11 @@ async fn a_lost_cell_is_removed_though_a_node_comes_back_unless_it_holds_what_wa
         disabled_keys: Vec::new(),
         settings_version: 0,
     };
-    for (accounts, state) in
-        [(vec![held(1), held(2)], CellState::Dismantling { forget: false }), (vec![held(1)], CellState::Retired)]
-    {
-        world.cell.lock().held = Some(Held { accounts, buckets: Vec::new() });
-        one_life(&world, &world.cx.provisioner).await;
-        assert_eq!(world.record("c1").state, state);
-    }
+    world.cell.lock().held = Some(Held { accounts: vec![held(1)], buckets: Vec::new() });
+    one_life(&world, &world.cx.provisioner).await;
+    assert_eq!(world.record("c1").state, CellState::Dismantling { forget: false });
+
+    assert_eq!(world.call(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
+    one_life(&world, &world.cx.provisioner).await;
+    assert_eq!(world.record("c1").state, CellState::Retired);
 }

@@ -60,10 +60,10 @@ pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSe
 pub(super) fn resends(cx: &Context, destinations: &Destinations) -> Result<Vec<ResendReplicas>, DirectoryError> {
     let view = cx.directory.local_view();
     let mut all = Vec::new();
-    for (bucket, destination) in destinations {
-        let Ok((owner, _)) = destination else { continue };
+    for bucket in destinations.keys() {
+        let Some(claim) = read::bucket(&view, bucket)? else { continue };
         let mut losses = Vec::new();
-        for (subject, entry) in read::restrictions(&view, Some(*owner))?.entries() {
+        for (subject, entry) in read::restrictions(&view, Some(claim.account))?.entries() {
             if let Subject::LostReplicas(since) = *subject {
                 losses.push(ReplicaLoss { at: entry.imposed, since });
             }

@@ -10,10 +10,7 @@ use crate::{
     copy,
     identity::UserKey,
     keys,
-    restrictions::{
-        self, Paused, RestrictCommand, StoredRestriction, Withdrawn,
-        grants::{Filter, TAGS_SCOPE},
-    },
+    restrictions::{self, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter},
     rewind::RewindCommand,
 };
 use bulkhead_model::{
@@ -24,6 +21,7 @@ use bulkhead_model::{
 use bulkhead_moves::{Presence, call::Terms};
 use bulkhead_replica::StoreError;
 use rows::ItemRow;
+use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCommand) -> Decision {
     let presence = moves::residence(draft, account)?.presence;
@@ -104,29 +102,32 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     Ok(objects::restrict(draft, account, &new)?)
 }
 
-/// A tag that an identity has gained is a restriction only if a `Deny` may depend on it.
+/// Leaves out the attributes of principals that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
-    let mut denials = String::new();
-    if restrictions.imposed().any(|subject| gained_tag(subject).is_some()) {
-        for row in ItemRow::all(draft, account)? {
-            let value = draft.now(row.family, &row.key)?.unwrap_or_default();
-            denials.extend(Some(String::from_utf8_lossy(&value)).filter(|text| text.contains("Deny")));
-        }
-        for subject in restrictions.imposed() {
-            if let Subject::Denial { what, .. } = subject {
-                denials.push_str(what);
-            }
+    let key = |subject: &Subject| attributes::key(subject, attributes::OF_PRINCIPAL);
+    let mut untested = untested_keys(draft, account, restrictions.imposed().filter_map(key).collect())?;
+    for subject in restrictions.imposed().filter(|subject| key(subject).is_none()) {
+        if let Subject::Denial { what, .. } = subject {
+            untested.retain(|key| !what.to_ascii_lowercase().contains(key));
         }
     }
-
-    denials.make_ascii_lowercase();
-    let is_tested = |tag: &str| denials.contains(&format!("principaltag/{}", tag.to_ascii_lowercase()));
-    Ok(Filter::new(&restrictions.clone().filter(|subject, _| gained_tag(subject).is_none_or(is_tested))))
+    Ok(Filter::new(&restrictions.clone().filter(|subject, _| key(subject).is_none_or(|key| !untested.contains(&key)))))
 }
 
-fn gained_tag(subject: &Subject) -> Option<&str> {
-    let Subject::Denial { scope, what } = subject else { return None };
-    what.split('=').next().filter(|_| scope.ends_with(TAGS_SCOPE))
+/// Those condition keys that occur in no policy of the account. Policies are stored as text.
+fn untested_keys(
+    draft: &Draft<'_>,
+    account: AccountId,
+    mut keys: BTreeSet<String>,
+) -> Result<BTreeSet<String>, StoreError> {
+    if !keys.is_empty() {
+        for row in ItemRow::all(draft, account)? {
+            let text =
+                String::from_utf8_lossy(&draft.now(row.family, &row.key)?.unwrap_or_default()).to_ascii_lowercase();
+            keys.retain(|key| !text.contains(key));
+        }
+    }
+    Ok(keys)
 }
 
 fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {

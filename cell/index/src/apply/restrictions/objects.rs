@@ -49,7 +49,7 @@ pub fn track(draft: &mut Draft<'_>, state: &BucketState, old: &Marks, new: &Mark
     Ok(())
 }
 
-/// A rewind or a restore of objects has brought back ACLs or tags of these kinds, from the time `target` or later.
+/// A rewind, a restore or a merge has brought back ACLs or tags of these kinds, from the time `target` or later.
 pub fn restrict_revived(
     draft: &mut Draft<'_>,
     account: AccountId,

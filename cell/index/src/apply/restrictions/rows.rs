@@ -24,7 +24,8 @@ const OF_ACCOUNT: [(AccountTag, ItemKind); 8] = [
     (AccountTag::Queue, ItemKind::Queue),
     (AccountTag::Topic, ItemKind::Topic),
 ];
-const OF_BUCKET: [(BucketTag, ItemKind); 4] = [
+const OF_BUCKET: [(BucketTag, ItemKind); 5] = [
+    (BucketTag::Tags, ItemKind::BucketTags),
     (BucketTag::Notifications, ItemKind::Notifications),
     (BucketTag::Access, ItemKind::BucketAccess),
     (BucketTag::Replication, ItemKind::Replication),

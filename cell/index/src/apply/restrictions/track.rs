@@ -1,9 +1,9 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    filter_for, gained_tag, pause_deliveries, restrict_rows,
+    filter_for, pause_deliveries, restrict_rows,
     rows::{ItemRow, account_of},
-    update,
+    untested_keys, update,
 };
 use crate::{
     apply::{draft::Draft, moves},
@@ -17,7 +17,12 @@ use crate::{
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
     record::Bucket,
-    restrictions::{self, Item, ItemKind, Paused, RestrictCommand, grants::Filter, withdrawals},
+    restrictions::{
+        self, Item, ItemKind, Paused, RestrictCommand,
+        attributes::{self, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
+        grants::Filter,
+        withdrawals,
+    },
     undo::UndoCommand,
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
@@ -93,6 +98,10 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         {
             changed.extend(inherited_denials(draft, account)?);
         }
+        // Most tags of resources are only labels, and would fill the record.
+        let key = |subject: &Subject| attributes::key(subject, OF_RESOURCE);
+        let untested = untested_keys(draft, account, changed.iter().filter_map(|(subject, _)| key(subject)).collect())?;
+        changed.retain(|(subject, is_imposed)| !is_imposed || key(subject).is_none_or(|key| !untested.contains(&key)));
         changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();
@@ -211,7 +220,11 @@ fn changed_grants<'r>(
         }
     }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
-    changes.retain(|(subject, _)| !is_creation || gained_tag(subject).is_none());
+    if is_creation {
+        changes.retain(|(subject, _)| {
+            [OF_PRINCIPAL, SESSION_DURATION].iter().all(|kind| attributes::key(subject, kind).is_none())
+        });
+    }
     Ok(changes)
 }
 

@@ -4,7 +4,7 @@
 
 use super::{At, Content, Limit, Writer, batch, change_marks, newest_marker, status, versions, with_default_retention};
 use crate::{
-    apply::{Decision, blobs, buckets, draft::Draft, shares, timers, usage},
+    apply::{Decision, blobs, buckets, draft::Draft, restrictions, shares, timers, usage},
     bookkeeping::{BlobState, BucketState},
     command::{BucketChange, Condition, ObjectChange, Refusal},
     encryption::BucketEncryption,
@@ -90,6 +90,16 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     } else {
         hand_over_blobs(draft, at, &object)?;
         let state = usage::bucket(draft, at.bucket)?;
+        if let Some(current) = draft.get(&objects::row(at.bucket, at.key))? {
+            let kinds = Vec::from_iter(restrictions::objects::differences(&object.marks, &current.marks));
+            restrictions::objects::restrict_revived(
+                draft,
+                state.owner,
+                &bucket,
+                &kinds,
+                origin.failed_over.unwrap_or(origin.modified),
+            )?;
+        }
         batch(draft, (at.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
             Versioning::Enabled => insert(writer, at, origin, object),
             Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object),
