@@ -89,6 +89,7 @@ async fn fail_over(
             );
             return Err(copies::refused(id, why));
         }
+        let copy = if wanted.to.is_none() { copies::newer_target(&cx, &copy).await?.unwrap_or(copy) } else { copy };
         warning = backups::compare(&cx, id, &home, &copy.link.cell, wanted.force).await?;
         copies::fail_over(&cx, &home, copy).await?;
     }

@@ -9,6 +9,7 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::{Done, Refusal},
+        format::V13,
         keys, read,
         record::{
             Account,
@@ -189,7 +190,9 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
         && super::read::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
     let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
-    if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
+    // The caller has checked that the target of a move has a complete copy.
+    let accepts_any_target = set.format >= V13 && successor == Successor::KeptCopy;
+    if !is_usable && !switchover.is_some_and(|record| accepts_any_target || record.state.keeps.is_some()) {
         return refused(id, format!("there is no complete standby in cell {to}"));
     }
     if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {

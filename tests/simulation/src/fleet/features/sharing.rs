@@ -21,7 +21,10 @@ use bulkhead_cell_index::{
     testing::{audit, sharing},
     unsent,
 };
-use bulkhead_model::{AccountId, api::cell::NodeJobs};
+use bulkhead_model::{
+    AccountId,
+    api::cell::{NodeJobs, Timers},
+};
 use bulkhead_pieces::{
     frame::{self, Encoding},
     messages::{Copied, CopyObjects, Outcomes, PutObjects, etags_digest},
@@ -128,6 +131,7 @@ impl Feature for Sharing {
             for bucket in elements(buckets.text(), "Name") {
                 empty(fleet, account, bucket).await;
             }
+            expire_unsent_writes(fleet, account).await;
         }
         fleet.sleep(2_500).await;
         let forgotten = fleet.eventually(async || {
@@ -155,6 +159,16 @@ impl Feature for Sharing {
         let freed = forgotten.and(leaks::await_empty(fleet).await);
         fleet.count(EMPTIED.into());
         fleet.require(freed.is_ok(), Rule::Space, || format!("all objects are deleted, but {freed:?}"));
+    }
+}
+
+async fn expire_unsent_writes(fleet: &Fleet, account: usize) {
+    let id = fleet.id(account);
+    for timers in fleet.read::<Vec<Timers>>(&format!("account timers {id}")).await {
+        for paused in timers.paused_rules.iter().filter(|paused| unsent::is_hidden(&paused.bucket)) {
+            let line = format!("account timers {id} --confirm --bucket {} --yes", paused.bucket);
+            fleet.command("confirm-rules", account, line).await;
+        }
     }
 }
 

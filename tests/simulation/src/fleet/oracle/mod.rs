@@ -77,7 +77,7 @@ pub fn check_loss_reported(fleet: &Fleet, write: &Event) {
 /// Rule 3 for a loss that has not happened yet.
 pub async fn check_risk_reported(fleet: &Fleet, subject: String) {
     let is_reported = async || {
-        let health = fleet.execute("health").await.text;
+        let health = fleet.show::<serde_json::Value>("health").await?.to_string();
         if health.contains(&subject) { Ok(()) } else { Err(health) }
     };
     let reported = fleet.eventually(is_reported).await;
