@@ -14,24 +14,31 @@ use bulkhead_cell_index::{
 use bulkhead_model::AccountId;
 use bulkhead_policy::{InvalidPolicy, Policy, with_arns, with_ids};
 use bulkhead_replica::Reader;
-use std::collections::{HashMap, HashSet, BTreeMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The text to store of a policy that replaces the stored text `previous`. It is final only if `remote` has no
 /// lookups to make afterwards.
 ///
 /// # Errors
 /// `MalformedPolicy` when it names a user or a role that does not exist, or has what only older versions have stored.
-pub fn to_store<R: Reader>(view: &IndexView<R>, policy: &Policy, previous: &str, remote: &RemoteIds) -> Result<String, OpError> {
+pub fn to_store<R: Reader>(
+    view: &IndexView<R>,
+    policy: &Policy,
+    previous: &str,
+    remote: &RemoteIds,
+) -> Result<String, OpError> {
     policy.check_new().map_err(malformed)?;
     with_ids(policy.document(), |arn| {
-// Federated users are nothing but a name.
-if arn.contains(":federated-user/") && !arn.contains(' ') { return Ok(None); }
-let member = Member::parse(arn).ok_or_else(|| missing(arn))?;
-if is_remote(view, member.account)? {
-return remote.id_of(member.account, arn, policy, previous);
-}
-Ok(Some(id_of(view, &member, arn)?.ok_or_else(|| missing(arn))?))
-})
+        // Federated users are nothing but a name.
+        if arn.contains(":federated-user/") && !arn.contains(' ') {
+            return Ok(None);
+        }
+        let member = Member::parse(arn).ok_or_else(|| missing(arn))?;
+        if is_remote(view, member.account)? {
+            return remote.id_of(member.account, arn, policy, previous);
+        }
+        Ok(Some(id_of(view, &member, arn)?.ok_or_else(|| missing(arn))?))
+    })
 }
 
 /// The same for a call.
@@ -42,12 +49,18 @@ pub async fn stored(cell: &NodeContext, caller: &Caller, policy: &Policy, previo
     with_lookup(cell, caller, |view, remote| to_store(view, policy, previous, remote)).await
 }
 
-async fn with_lookup(cell: &NodeContext, caller: &Caller, convert: impl Fn(&IndexView, &RemoteIds) -> Result<String, OpError>) -> Result<String, OpError> {
-let remote = RemoteIds::default();
-let text = convert(&cell.view(caller).await?, &remote)?;
-if remote.is_complete() { return Ok(text); }
-remote.look_up(cell, caller).await;
-convert(&cell.view(caller).await?, &remote)
+async fn with_lookup(
+    cell: &NodeContext,
+    caller: &Caller,
+    convert: impl Fn(&IndexView, &RemoteIds) -> Result<String, OpError>,
+) -> Result<String, OpError> {
+    let remote = RemoteIds::default();
+    let text = convert(&cell.view(caller).await?, &remote)?;
+    if remote.is_complete() {
+        return Ok(text);
+    }
+    remote.look_up(cell, caller).await;
+    convert(&cell.view(caller).await?, &remote)
 }
 
 /// A stored policy as clients read it, for a call.
@@ -63,10 +76,12 @@ pub fn malformed(why: InvalidPolicy) -> OpError {
     IdentityError::MalformedPolicy(format!("The policy is not valid: {why}.")).into()
 }
 
-fn is_remote<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> { Ok(view.account(account)?.is_none() || view.is_withheld(account)?) }
+fn is_remote<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
+    Ok(view.account(account)?.is_none() || view.is_withheld(account)?)
+}
 
 fn missing(arn: &str) -> OpError {
-malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
+    malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
 }
 
 /// The unique ids of those `arns` that exist in an account.
@@ -74,18 +89,20 @@ malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
 /// # Errors
 /// When the index cannot be read.
 pub fn ids_of(view: &IndexView, account: AccountId, arns: Vec<String>) -> Result<BTreeMap<String, String>, OpError> {
-let mut ids = BTreeMap::new();
-for arn in arns {
-if let Some(member) = Member::parse(&arn).filter(|member| member.account == account) && let Some(id) = id_of(view, &member, &arn)? {
-ids.insert(arn, id);
-}
-}
-Ok(ids)
+    let mut ids = BTreeMap::new();
+    for arn in arns {
+        if let Some(member) = Member::parse(&arn).filter(|member| member.account == account)
+            && let Some(id) = id_of(view, &member, &arn)?
+        {
+            ids.insert(arn, id);
+        }
+    }
+    Ok(ids)
 }
 
 fn id_of<R: Reader>(view: &IndexView<R>, member: &Member<'_>, arn: &str) -> Result<Option<String>, OpError> {
-let found = view.identity(member.account, member.kind, member.name)?.map(Found::from);
-Ok(found.filter(|found| member.arn(found) == arn).map(|found| member.id(&found.id)))
+    let found = view.identity(member.account, member.kind, member.name)?.map(Found::from);
+    Ok(found.filter(|found| member.arn(found) == arn).map(|found| member.id(&found.id)))
 }
 
 /// What the ARN of a principal names.
@@ -153,15 +170,18 @@ pub struct Shown<'v, R> {
     /// The users and roles of the accounts that were searched, by id. Only needed once one has another name or is gone.
     found: HashMap<String, Found>,
     searched: HashSet<AccountId>,
-remote: Option<&'v RemoteIds>,
+    remote: Option<&'v RemoteIds>,
 }
 
 impl<'v, R: Reader> Shown<'v, R> {
     pub fn new(view: &'v IndexView<R>) -> Self {
-        Self { view, found: HashMap::new(), searched: HashSet::new(), remote: None } }
+        Self { view, found: HashMap::new(), searched: HashSet::new(), remote: None }
+    }
 
-#[must_use]
-pub fn with_remote(self, remote: &'v RemoteIds) -> Self { Self { remote: Some(remote), ..self } }
+    #[must_use]
+    pub fn with_remote(self, remote: &'v RemoteIds) -> Self {
+        Self { remote: Some(remote), ..self }
+    }
 
     /// A stored policy as clients read it. Principals that are gone have their unique id instead of an ARN.
     ///
@@ -173,9 +193,11 @@ pub fn with_remote(self, remote: &'v RemoteIds) -> Self { Self { remote: Some(re
 
     fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
         let Some(member) = Member::parse(arn) else { return Ok(id.to_owned()) };
-        if is_remote(self.view, member.account)? { let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
-return Ok(if is_outdated { id } else { arn }.to_owned()); }
-let own_id = id.split(':').next().unwrap_or(id);
+        if is_remote(self.view, member.account)? {
+            let is_outdated = self.remote.is_some_and(|remote| remote.is_outdated(member.account, arn, id));
+            return Ok(if is_outdated { id } else { arn }.to_owned());
+        }
+        let own_id = id.split(':').next().unwrap_or(id);
         let same_name = self.view.identity(member.account, member.kind, member.name)?.map(Found::from);
         let found = match same_name.filter(|found| found.id == own_id) {
             Some(found) => Some(found),
@@ -330,7 +352,8 @@ mod tests {
             "sts::A:assumed-role/reader",
         ] {
             let arn = format!("arn:aws:{path}").replace('A', &own.to_string());
-            let refused = to_store(&world.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default()).expect_err(path);
+            let refused = to_store(&world.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default())
+                .expect_err(path);
             assert!(matches!(&refused, OpError::Identity(IdentityError::MalformedPolicy(why)) if why.contains(&arn)));
         }
         let foreign = policy(&[format!("arn:aws:iam::{}:user/eve AIDA1", account(7))]);

@@ -28,7 +28,7 @@ impl Feature for Upgrades {
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        if seed % 24 == 5 { vec![UPGRADE] } else { Vec::new() }
+        if seed % 12 == 5 { vec![UPGRADE] } else { Vec::new() }
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
