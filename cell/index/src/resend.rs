@@ -75,10 +75,12 @@ pub fn plan<R: Reader>(
     let deliveries = keys::restrictions::deliveries(account, &destination).get(view.reader())?.unwrap_or_default();
     losses.retain(|loss| loss.at > deliveries.resent_until);
     let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
-    let oldest = deliveries.oldest_delivered_since(since.minus(RESEND_CLOCK_MARGIN));
+    let since = since.minus(RESEND_CLOCK_MARGIN);
+    // The summary lacks the deliveries from before format 15.
+    let oldest = deliveries.oldest_delivered_since(since).map_or(since, |oldest| oldest.min(since));
 
     let mut sources = BTreeMap::new();
-    for (_, bucket) in copy::buckets(view.reader(), account)?.into_iter().filter(|_| oldest.is_some()) {
+    for (_, bucket) in copy::buckets(view.reader(), account)? {
         if let Some(replication) = keys::buckets::replication(bucket.id).get(view.reader())?
             && replication.rules.iter().any(|rule| rule.destination.bucket == destination)
         {
@@ -93,16 +95,21 @@ pub fn plan<R: Reader>(
         |bucket| sources.contains_key(&bucket.id),
         after.as_deref().and_then(Place::parse).as_ref(),
         RESEND_VERSIONS_PER_CALL,
-        |bucket, key, object| {
-            if object.replication == Some(Status::Completed)
-                && Some(object.version().id.written()) >= oldest
-                && sources[&bucket]
-                    .destinations(Selected::object(key, object))
-                    .iter()
-                    .any(|to| to.bucket == destination)
+        |bucket, key, version, object| {
+            let (status, selected) = match object {
+                Some(object) => (object.replication, Selected::object(key, object)),
+                None => {
+                    let marker = keys::versions::marker(bucket, key, version).get(view.reader())?;
+                    (marker.and_then(|marker| marker.replication), Selected::Marker { key })
+                }
+            };
+            if status == Some(Status::Completed)
+                && version.written() >= oldest
+                && sources[&bucket].destinations(selected).iter().any(|to| to.bucket == destination)
             {
-                versions.push((bucket, key.to_owned(), object.version().id));
+                versions.push((bucket, key.to_owned(), version));
             }
+            Ok(())
         },
     )?;
     let resent_until = losses.iter().map(|loss| loss.at).max().filter(|_| next.is_none());

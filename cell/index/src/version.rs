@@ -152,6 +152,6 @@ impl Retention {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
     pub is_null: bool,
-    /// Set while it waits for its replication.
+    /// Before format 15, a marker that has been replicated has no status.
     pub replication: Option<super::replication::Status>,
 }

@@ -41,9 +41,14 @@ pub struct Accounts {
 }
 
 impl Accounts {
+    /// The selected account, if it was given by its id. A written-off account cannot be looked up.
+    fn id(&self) -> Option<AccountId> {
+        self.account.as_ref()?.to_string().parse().ok()
+    }
+
     /// Like [`Self::find`], but includes accounts that were written off and still have a copy.
     async fn find_with_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
-        if let Some(id) = self.account.as_ref().and_then(|who| who.to_string().parse().ok()) {
+        if let Some(id) = self.id() {
             return Ok(vec![id]);
         }
         let mut all = self.find(api).await?;
@@ -128,7 +133,11 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             Ok(Output::new(list_text(&all, &names), &all))
         }
         Some(Command::Add { accounts, in_region, to, wait }) => {
-            add(api, &accounts.find(api).await?, &AddStandby { region: in_region, cell: to }, wait).await
+            let accounts = match accounts.id() {
+                Some(id) => vec![id],
+                None => accounts.find(api).await?,
+            };
+            add(api, &accounts, &AddStandby { region: in_region, cell: to }, wait).await
         }
         Some(Command::Remove { account, cell, yes }) => {
             yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;

@@ -7,7 +7,7 @@ use crate::{
     directory::{
         command::{Command, Done},
         keys, read,
-        record::{Account, gone::ReservedName},
+        record::{Account, moves::Phase},
     },
     http::{
         error::{Failure, Reply},
@@ -46,7 +46,7 @@ pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     cx.relies_on_directory().await?;
     check_name(&cx.directory.local_view(), &wanted.bucket, wanted.account)?;
-    check_not_in_backup(&cx, &wanted).await?;
+    check_not_reserved(&cx, &wanted).await?;
     let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
     match cx.directory.propose(command).await? {
         Done::Claimed { claim } => Ok(Json(Claimed { claim })),
@@ -136,13 +136,23 @@ pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> 
     Ok(())
 }
 
-/// Refuses a bucket name of a written-off account that can still be restored.
-async fn check_not_in_backup(cx: &Context, wanted: &ClaimBucket) -> Result<(), Failure> {
+/// Refuses the name of another account's lost bucket while that bucket can still come back.
+async fn check_not_reserved(cx: &Context, wanted: &ClaimBucket) -> Result<(), Failure> {
     let view = cx.directory.local_view();
-    let reserved = read::get(&view, keys::META, &keys::reserved_name(&wanted.bucket))?;
-    let Some(ReservedName(account)) = reserved.filter(|ReservedName(owner)| *owner != wanted.account) else {
-        return Ok(());
+    let owner = read::tombstones::lost_bucket_owner(&view, &wanted.bucket)?;
+    let Some(account) = owner.filter(|owner| *owner != wanted.account) else { return Ok(()) };
+
+    let has_deposed_cell =
+        read::moves::copies(&view, account)?.iter().any(|(_, copy)| copy.phase() == Some(Phase::Deposed));
+    let has_returned_cell = match read::written_off(&view, account)? {
+        Some(record) => cx.cells.returned_nodes(&record.cell)?.is_some(),
+        None => false,
     };
+    if has_deposed_cell || has_returned_cell {
+        return Err(Failure::conflict(
+            "the bucket name belongs to an account whose previous cell may still have the bucket",
+        ));
+    }
 
     // A restore records the account before its buckets.
     let is_lost = read::account(&view, account)?.is_none() && read::tombstones::purged(&view, account)?.is_none();

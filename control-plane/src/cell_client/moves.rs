@@ -31,7 +31,7 @@ impl Cells {
     }
 
     /// The admin APIs of a cell that is in service or has returned.
-    pub(super) fn transfer_addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+    pub fn transfer_addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
         let returned = self.returned_nodes(id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
         Ok(self.addresses(id)?.or(returned))
     }

@@ -17,9 +17,9 @@ pub struct NotedSetting {
 pub struct RestoreConfiguration {
     pub noted_at: Timestamp,
     pub settings: Vec<NotedSetting>,
-    /// The bucket names of written-off accounts.
+    /// The names and owners of lost buckets.
     pub reserved_names: Vec<(String, AccountId)>,
-    /// It decides which build a process runs.
+    /// The last rollout, which decides which build a process runs.
     pub rollout: Option<BuildRollout>,
 }
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from support.disasters import (
     back_up,
+    fetch_restrictions,
     is_in_index,
     recover_directory,
     snapshot,
@@ -18,11 +19,6 @@ from support.sessions import role, tenant
 from support.unsent import fail_over_without, merge
 
 pytestmark = pytest.mark.release
-
-
-def fetch_restrictions(fleet, account):
-    """A change of an account's settings makes the directory fetch its restrictions."""
-    fleet.run("account", "quota", account.id, "--bytes", "1GiB")
 
 
 @one_cell
@@ -182,3 +178,39 @@ def test_merged_write_does_not_lift_a_later_denial_by_tag(fleet, account):
     assert merge(fleet, account) == {}
 
     assert (read(account.s3, "data", "k"), read(user.s3, "data", "k")) == (b"unsent", DENIED)
+
+
+@one_cell
+def test_object_that_an_overwrite_made_private_stays_private_after_a_rewind(fleet, account):
+    guest = fleet.account("guest")
+    account.s3.create_bucket(Bucket="data", ObjectOwnership="ObjectWriter")
+    grant = f"id={guest.s3.list_buckets()['Owner']['ID']}"
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret", GrantRead=grant)
+    wait("the grant", lambda: read(guest.s3, "data", "k") == b"secret")
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    account.s3.copy_object(Bucket="data", Key="k", CopySource="data/k", MetadataDirective="REPLACE", ACL="private")
+
+    fleet.run("account", "rewind", account.id, "--at", before, "--yes")
+
+    assert read(guest.s3, "data", "k") == DENIED
+
+
+def test_tags_that_changed_before_a_policy_tested_them_survive_a_restore(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "sender", policy(allow()))
+    names = ("changed", "removed", "unchanged")
+    urls = [sqs.create_queue(QueueName=name, tags={"open": "yes"})["QueueUrl"] for name in names]
+    back_up(fleet, account)
+    sqs.tag_queue(QueueUrl=urls[0], Tags={"open": "no"})
+    sqs.untag_queue(QueueUrl=urls[1], TagKeys=["open"])
+    denial = deny_if("sqs:SendMessage", {"StringNotEquals": {"aws:ResourceTag/open": "yes"}})
+    account.client("iam").put_user_policy(UserName="sender", PolicyName="closed", PolicyDocument=policy(denial))
+    fetch_restrictions(fleet, account)
+    write_off(fleet, account.cell())
+
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    wait("the account", account.s3.list_buckets)
+    send = user.client("sqs").send_message
+    assert [outcome(send, QueueUrl=url, MessageBody="job") for url in urls] == [DENIED, DENIED, OK]

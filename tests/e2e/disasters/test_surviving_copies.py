@@ -7,13 +7,15 @@ from support.cell_endpoints import clients
 from support.disasters import (
     PoweredOffCell,
     back_up,
+    fetch_restrictions,
     health,
     recover_directory,
+    snapshot,
     write_off,
 )
-from support.errors import outcome
+from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, read, wait
-from support.identities import accounts_in_two_cells
+from support.identities import accounts_in_two_cells, create_user
 from support.policies import allow, policy
 from support.unsent import fail_over_without, merge
 
@@ -120,18 +122,83 @@ def test_returned_cell_keeps_an_account_without_a_backup_until_it_is_given_up(fl
     write_off(fleet, home)
 
     with machines.powered_on():
-        wait("the reason", lambda: "no cell has the account but this one" in health(fleet))
+        wait("the reason", lambda: "copy it out of this cell" in health(fleet))
         fleet.run("cell", "write-off", home, "--discard-writes", "--yes")
         wait("the end of the rescue", lambda: "saved or given up" in health(fleet))
 
 
-def replicating_accounts(fleet):
-    source, destination = accounts_in_two_cells(fleet)
+def test_account_without_a_backup_is_brought_back_from_its_returned_cell(fleet):
+    account, neighbour = accounts_in_two_cells(fleet)
+    account.bucket("data")
+    bodies = account.fill("data", 2)
+    user = create_user(account, "reader", policy(allow()))
+    home = account.cell()
+    machines = PoweredOffCell(fleet, home)
+    fleet.run("account", "suspend", account.id, check=False)
+    write_off(fleet, home)
+
+    with machines.powered_on():
+        wait("the advice", lambda: f"account standby add {account.id}" in health(fleet))
+        assert outcome(neighbour.s3.create_bucket, Bucket="data") == "BucketAlreadyExists"
+        fleet.run("account", "standby", "add", account.id, "--to", neighbour.cell(), "--wait", DEADLINE_SECONDS)
+        fleet.run("account", "failover", account.id, "--yes")
+        wait("the end of the rescue", lambda: "its writes have been saved" in health(fleet))
+
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+    fleet.run("account", "resume", account.id)
+    account.assert_holds("data", bodies)
+    user.assert_holds("data", bodies)
+
+
+@one_cell
+def test_deposed_cell_takes_over_again_while_the_directory_waits_for_a_lost_cell(fleet, account):
+    account.bucket("data")
+    bodies = account.fill("data", 1)
+    user = create_user(account, "leaver", policy(allow()))
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: None)
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    fetch_restrictions(fleet, account)
+    latest = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.lose_directory()
+    fleet.nodes("start", "c1")
+    fleet.fails("control-plane", "recover", latest, "--wait", 1)
+    wait("the first cell", lambda: fleet.run("control-plane", "recovery", "--finish"))
+
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c1", "--force", "--yes"))
+
+    account.assert_holds("data", bodies)
+    assert outcome(user.s3.list_buckets) == DENIED
+
+
+def test_failover_reports_a_kept_copy_that_is_newer_than_the_standby(fleet, account):
+    account.bucket("data")
+    first = account.cell()
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+    fleet.standby(account)
+    fleet.nodes("kill", "c3")
+    account.fill("data", 1)
+    wait("the kept copy to have the object", lambda: fleet.objects(first) == 1)
+    fleet.nodes("kill", account.cell())
+    fleet.nodes("start", "c3")
+
+    done = wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c3", "--force", "--yes"))
+
+    assert f"the copy in cell {first}" in done.output
+
+
+def replicate_to(source, destination):
     source.bucket("data", versions=True)
     destination.bucket("mirror", versions=True)
     grant = allow("s3:Replicate*", "arn:aws:s3:::mirror/*", Principal={"AWS": source.id})
     destination.s3.put_bucket_policy(Bucket="mirror", Policy=policy(grant))
     source.replicate("data", "mirror")
+
+
+def replicating_accounts(fleet):
+    source, destination = accounts_in_two_cells(fleet)
+    replicate_to(source, destination)
     return source, destination
 
 
@@ -153,15 +220,36 @@ def test_lost_replica_that_may_not_enter_the_new_region_has_failed(fleet):
     wait("the new status", lambda: replication_status(source) == "FAILED")
 
 
+def test_bucket_that_a_failover_has_lost_keeps_its_name_and_its_replicas_have_failed(fleet):
+    source, destination = accounts_in_two_cells(fleet)
+    fleet.standby(destination)
+
+    def create_and_fill():
+        replicate_to(source, destination)
+        replicate_one(source)
+
+    fail_over_without(fleet, destination, create_and_fill)
+
+    wait("the new status", lambda: replication_status(source) == "FAILED")
+    assert outcome(source.s3.create_bucket, Bucket="mirror") == "BucketAlreadyExists"
+    destination.bucket("mirror")
+
+
 def test_replicas_that_a_restored_destination_lacks_are_sent_again(fleet):
     source, destination = replicating_accounts(fleet)
+    source.s3.put_object(Bucket="data", Key="deleted", Body=b"old")
+    wait("the first replica", lambda: read(destination.s3, "mirror", "deleted") == b"old")
     back_up(fleet, destination)
+    source.s3.delete_object(Bucket="data", Key="deleted")
+    wait("the delete marker", lambda: read(destination.s3, "mirror", "deleted") == "NoSuchKey")
     replicate_one(source)
 
     write_off(fleet, destination.cell())
+    wait("the new status", lambda: replication_status(source) == "FAILED")
     fleet.run("backup", "restore", destination.id, "--yes")
 
     wait("the second delivery", lambda: read(destination.s3, "mirror", "k") == b"body")
+    wait("the delete marker again", lambda: read(destination.s3, "mirror", "deleted") == "NoSuchKey")
 
 
 def test_standby_follows_a_move_without_a_rebuild(fleet, account):

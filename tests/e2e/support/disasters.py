@@ -68,3 +68,8 @@ class PoweredOffCell:
         except OSError:
             return False
         return True
+
+
+def fetch_restrictions(fleet, account):
+    """A change of an account's settings makes the directory fetch its restrictions."""
+    fleet.run("account", "quota", account.id, "--bytes", "1GiB")

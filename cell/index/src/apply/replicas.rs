@@ -112,15 +112,23 @@ fn restored(
 fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> Decision<()> {
     let Settlement { key, version, revision, status } = settlement;
     let Some(found) = history::find(draft, bucket, key, VersionName::Id(*version))? else { return Ok(()) };
+    let is_recorded = *status == Some(Status::Completed) && draft.cell_format >= V15;
     // A failed version is retried, and only its first failure is an event.
     let is_new_failure = |before| *status == Some(Status::Failed) && before != *status;
     let Some((row, object)) = with_row(At { bucket, key }, found) else {
         let row = keys::versions::marker(bucket, key, *version);
-        if let before @ Some(_) = draft.get(&row)?.and_then(|marker| marker.replication) {
+        if let before @ Some(_) = draft.get(&row)?.and_then(|marker| marker.replication).filter(|status| status.waits())
+        {
             if is_new_failure(before) {
                 draft.note(bucket, || ObjectEvent::of_version(ReplicationFailed, key, Some(VersionName::Id(*version))));
             }
-            draft.put(row, &Marker { is_null: false, replication: status.filter(|status| status.waits()) });
+            if is_recorded {
+                record_delivery(draft, bucket, Selected::Marker { key }, *version)?;
+            }
+            draft.put(
+                row,
+                &Marker { is_null: false, replication: status.filter(|status| status.waits() || is_recorded) },
+            );
         }
         return Ok(());
     };
@@ -128,21 +136,21 @@ fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> D
         if is_new_failure(object.replication) {
             draft.note(bucket, || ObjectEvent::of_object(ReplicationFailed, key, &object));
         }
-        if *status == Some(Status::Completed) && draft.cell_format >= V15 {
-            record_delivery(draft, At { bucket, key }, &object)?;
+        if is_recorded {
+            record_delivery(draft, bucket, Selected::object(key, &object), *version)?;
         }
         draft.put(row, &Object { replication: *status, ..object });
     }
     Ok(())
 }
 
-fn record_delivery(draft: &mut Draft<'_>, at: At<'_>, object: &Object) -> Decision<()> {
-    let Some(rules) = draft.get(&keys::buckets::replication(at.bucket))? else { return Ok(()) };
-    let owner = usage::bucket(draft, at.bucket)?.owner;
-    for destination in rules.destinations(Selected::object(at.key, object)) {
+fn record_delivery(draft: &mut Draft<'_>, bucket: BucketId, version: Selected<'_>, id: VersionId) -> Decision<()> {
+    let Some(rules) = draft.get(&keys::buckets::replication(bucket))? else { return Ok(()) };
+    let owner = usage::bucket(draft, bucket)?.owner;
+    for destination in rules.destinations(version) {
         let row = keys::restrictions::deliveries(owner, &destination.bucket);
         let mut deliveries = draft.get(&row)?.unwrap_or_default();
-        deliveries.add(object.version().id.written(), draft.time());
+        deliveries.add(id.written(), draft.time());
         draft.put(row, &deliveries);
     }
     Ok(())
@@ -157,6 +165,11 @@ pub(super) fn resend(draft: &mut Draft<'_>, account: AccountId, command: Resend)
             && object.replication == Some(Status::Completed)
         {
             draft.put(row, &Object { replication: Some(Status::Pending), ..object });
+        }
+
+        let row = keys::versions::marker(bucket, &key, version);
+        if let Some(marker) = draft.get(&row)?.filter(|marker| marker.replication == Some(Status::Completed)) {
+            draft.put(row, &Marker { replication: Some(Status::Pending), ..marker });
         }
     }
 

@@ -27,17 +27,27 @@ pub fn walk<R: Reader>(
     max: usize,
     mut see: impl FnMut(&Object),
 ) -> Result<Option<Place>, StoreError> {
-    walk_buckets(view, account, |bucket| bucket.mode.object_lock.is_some(), after, max, |_, _, object| see(object))
+    walk_buckets(
+        view,
+        account,
+        |bucket| bucket.mode.object_lock.is_some(),
+        after,
+        max,
+        |_, _, _, object| {
+            object.into_iter().for_each(&mut see);
+            Ok(())
+        },
+    )
 }
 
-/// The same for any selection of buckets. `see` also gets the object's bucket and key.
+/// The same for any selection of buckets. `see` gets every version, and no object for a delete marker.
 pub fn walk_buckets<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
     selects: impl Fn(&Bucket) -> bool,
     after: Option<&Place>,
     max: usize,
-    mut see: impl FnMut(BucketId, &str, &Object),
+    mut see: impl FnMut(BucketId, &str, VersionId, Option<&Object>) -> Result<(), StoreError>,
 ) -> Result<Option<Place>, StoreError> {
     let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
     let (mut buckets, mut versions) = (view.list_buckets(account, &query)?.buckets, 0);
@@ -49,14 +59,14 @@ pub fn walk_buckets<R: Reader>(
         };
         let mut walk = Histories::new(view.reader(), bucket.id, from)?;
         while let Some((key, _, stored)) = walk.entry() {
-            let version = match stored {
+            let (version, object) = match stored {
                 Stored::Current(value) | Stored::Old(_, value) => {
                     let object: Object = format::decode(value)?;
-                    see(bucket.id, key, &object);
-                    object.version().id
+                    (object.version().id, Some(object))
                 }
-                Stored::Marker(version) => version.id,
+                Stored::Marker(version) => (version.id, None),
             };
+            see(bucket.id, key, version, object.as_ref())?;
             versions += 1;
             if versions == max {
                 return Ok(Some(Place { bucket: name, key: key.to_owned(), version }));

@@ -118,12 +118,26 @@ pub fn track(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
         if let Some(id) = account.filter(|_| changes.iter().any(|(subject, _)| matches!(subject, Subject::Region(_)))) {
             set.unsettled(&Unsettled::Settings(id));
         }
-        let known = read::restrictions(set.view, account)?;
+        let known = latest(set, account)?;
         let mut changed = known.clone();
         changes.into_iter().for_each(|(subject, is_imposed)| changed.set(subject, is_imposed, set.time()));
         set.put(keys::META, keys::restrictions(account), &StoredRestrictions(known.merge(&changed)));
     }
     Ok(())
+}
+
+/// The restrictions including those that this command has stored.
+fn latest(set: &ChangeSet<'_>, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
+    let wanted = keys::restrictions(account);
+    for mutation in set.mutations() {
+        if let Mutation::Put { family, key, value } = mutation
+            && *family == keys::META
+            && *key == wanted
+        {
+            return Ok(format::decode::<StoredRestrictions>(value)?.0);
+        }
+    }
+    read::restrictions(set.view, account)
 }
 
 fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option<AccountId>, Changes)>, StoreError> {

@@ -8,7 +8,7 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::{Done, Refusal},
-        keys::Unsettled,
+        keys::{self, Unsettled},
         read,
         record::Bucket,
     },
@@ -29,6 +29,9 @@ pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
             Err(Refusal::TooManyBuckets { account: id, buckets, max }.into())
         }
         Verdict::Granted => {
+            if read::tombstones::lost_bucket_owner(set.view, &name)?.is_some() {
+                set.delete(keys::META, keys::reserved_name(&name));
+            }
             set.meta.last_claim.0 += 1;
             let claim = set.meta.last_claim;
             set.put_bucket(&name, &Bucket { account: id, claim, committed: false, claimed: set.time() });

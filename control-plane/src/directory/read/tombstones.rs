@@ -1,7 +1,10 @@
 //! Typed reads of tombstones, on any [`Reader`]. Deletions from before format 12 have none.
 
 use super::get;
-use crate::directory::{keys, read, record::gone::StoredTombstone};
+use crate::directory::{
+    keys, read,
+    record::gone::{ReservedName, StoredTombstone},
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, ClaimId, Epoch, Timestamp,
     tombstone::{Deleted, Tombstone},
@@ -64,4 +67,9 @@ pub fn is_bucket_deleted(
     let tombstone = of(view, account, &Deleted::Bucket { name: name.into(), claim })?;
     let is_covered = tombstone.is_some_and(|found| found.epoch >= began && found.what.claim() >= Some(claim));
     Ok(is_covered && read::bucket(view, name)?.is_none_or(|known| (known.account, known.claim) != (account, claim)))
+}
+
+/// The account that had a bucket of this name until a write-off, a failover or the recovery of a cell.
+pub fn lost_bucket_owner(view: &dyn Reader, name: &str) -> Result<Option<AccountId>, StoreError> {
+    Ok(get(view, keys::META, &keys::reserved_name(name))?.map(|ReservedName(account)| account))
 }

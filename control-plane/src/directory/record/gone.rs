@@ -25,7 +25,7 @@ pub struct StoredTombstone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRestrictions(pub Restrictions);
 
-/// The account that had a bucket name when its cell was written off.
+/// The owner of a bucket that was lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReservedName(pub AccountId);
 

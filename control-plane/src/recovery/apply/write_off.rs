@@ -14,14 +14,16 @@ use crate::{
         keys, read,
         record::{
             Cell,
-            gone::{Rescue, ReservedName, WrittenOff, WrittenOffCell},
+            gone::{Rescue, ReservedName, StoredRestrictions, WrittenOff, WrittenOffCell},
             moves::Phase,
         },
         rules::{account, cell as rules},
     },
+    transfers::backups,
 };
 use bulkhead_api::{CellState, OperationKind, OperationState};
-use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState};
+use bulkhead_model::{AccountId, CellId, api::control_plane::AccountState, restrictions::Subject};
+use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
 /// Writes off a cell. Safe to retry.
@@ -64,6 +66,9 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
         }
         let why = format!("its cell {id} is written off");
         set.note_operation(record.operation, None, OperationState::Failed { why })?;
+        if set.format >= V13 && record.buckets > 0 {
+            record_lost_replicas(set, account)?;
+        }
         leave(&mut home, &record);
         remove(set, account, &record)?;
         let (display_name, email, at) = (record.display_name, record.email, set.time());
@@ -74,6 +79,15 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
     set.note_operation(home.operation, done, OperationState::Running)?;
     set.reserve(&id, &home);
     Ok(Done::Ok)
+}
+
+/// The sources of the account's replicas must not wait for a restore, which may never come.
+fn record_lost_replicas(set: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
+    let last_backup = backups::read::backup(set.view, account)?.and_then(|record| record.backup.last);
+    let mut restrictions = read::restrictions(set.view, Some(account))?;
+    restrictions.impose(Subject::LostReplicas(last_backup.map(|last| last.at).unwrap_or_default()), set.time());
+    set.put(keys::META, keys::restrictions(Some(account)), &StoredRestrictions(restrictions));
+    Ok(())
 }
 
 /// As [`accounts`], and records which of them had been deleted, so that a restore of the whole cell does not bring them back.
@@ -103,7 +117,7 @@ pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -
             last = Some(name);
         }
     }
-    let done = last.map(|last| format!("released bucket names up to {last}"));
+    let done = last.map(|last| format!("wrote off buckets up to {last}"));
     set.note_operation(home.operation, done, OperationState::Running)?;
     Ok(Done::Ok)
 }

@@ -43,8 +43,7 @@ pub async fn pass(directory: &Directory) -> Result<(), DirectoryError> {
         // No account is left that could claim another name, so one walk through all names finds every one.
         free_buckets(directory, id).await?;
         let (seen, to) = (cell.since, CellState::Dismantling { forget: false });
-        let note =
-            "released the cell's accounts and bucket names; removing its remaining machines and files".to_owned();
+        let note = "wrote off the cell's accounts and buckets; removing its remaining machines and files".to_owned();
         match directory.propose(Command::AdvanceCell { cell: id.clone(), seen, to, note }).await {
             Ok(_) => {
                 FailPoint::CellStepRecorded.pass();

@@ -91,13 +91,13 @@ impl Notes {
     }
 }
 
-/// The first bucket names of written-off accounts that have not been restored.
+/// The first names of lost buckets that have not come back.
 fn reserved_names(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreError> {
     let mut names = Vec::new();
     for (name, ReservedName(account)) in
-        read::within(view, keys::RESERVED_NAMES, |name| read::text_id("a bucket", name))?
+        read::within(view, keys::RESERVED_NAMES, |name| read::text_id::<String>("a bucket", name))?
     {
-        if names.len() < NOTED_NAMES_MAX && read::account(view, account)?.is_none() {
+        if names.len() < NOTED_NAMES_MAX && read::bucket(view, &name)?.is_none() {
             names.push((name, account));
         }
     }

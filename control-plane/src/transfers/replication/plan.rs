@@ -61,9 +61,10 @@ pub(super) fn resends(cx: &Context, destinations: &Destinations) -> Result<Vec<R
     let view = cx.directory.local_view();
     let mut all = Vec::new();
     for bucket in destinations.keys() {
-        let Some(claim) = read::bucket(&view, bucket)? else { continue };
+        let owner = read::bucket(&view, bucket)?.map(|claim| claim.account);
+        let Some(owner) = owner.or(read::tombstones::lost_bucket_owner(&view, bucket)?) else { continue };
         let mut losses = Vec::new();
-        for (subject, entry) in read::restrictions(&view, Some(claim.account))?.entries() {
+        for (subject, entry) in read::restrictions(&view, Some(owner))?.entries() {
             if let Subject::LostReplicas(since) = *subject {
                 losses.push(ReplicaLoss { at: entry.imposed, since });
             }

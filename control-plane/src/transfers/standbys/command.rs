@@ -7,7 +7,7 @@ use crate::directory::{
 };
 use bulkhead_api::InSync;
 use bulkhead_model::{
-    AccountId, CellId, Epoch,
+    AccountId, CellId, ClaimId, Epoch,
     api::control_plane::{Figures, UnsentChange},
 };
 use serde::{Deserialize, Serialize};
@@ -88,13 +88,24 @@ pub enum StandbyCommand {
         cell: CellId,
         rescue: Rescue,
     },
+    /// Remembers the owner of a bucket that was lost, before its name is released. Format 13.
+    ReserveName {
+        bucket: String,
+        claim: ClaimId,
+    },
+    /// Adds a standby of a written-off account, which its returned cell has fenced at epoch `began`. Format 13.
+    AddStandbyOfWrittenOff {
+        account: AccountId,
+        cell: CellId,
+        began: Epoch,
+    },
 }
 
 impl CommandSet for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
     fn version(&self) -> u8 {
-        if matches!(self, Self::NoteRescue { .. }) {
+        if matches!(self, Self::NoteRescue { .. } | Self::ReserveName { .. } | Self::AddStandbyOfWrittenOff { .. }) {
             V13
         } else if matches!(self, Self::FailOverToCopy { .. } | Self::AddCheckedStandby { .. } | Self::NoteInSync { .. })
         {

@@ -1,4 +1,4 @@
-//! What tenants and the operator did and were told, and which cells the faults destroyed.
+//! The requests of tenants and the operator with their results, and the cells that faults have destroyed.
 
 use super::{oracle::copies::Inventory, programs::Cell, provisioner::Losses};
 use bytes::Bytes;

@@ -2,6 +2,7 @@
 
 pub(super) mod objects;
 mod rows;
+mod tags;
 pub(super) mod track;
 
 use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
@@ -55,7 +56,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
     Ok(Done::Ok)
 }
 
-/// Changes an account's restrictions. At most one call for each account and command.
+/// Changes an account's restrictions. Calls within one command must change different subjects.
 pub(super) fn update(
     draft: &mut Draft<'_>,
     account: AccountId,
@@ -102,12 +103,14 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     Ok(objects::restrict(draft, account, &new)?)
 }
 
-/// Leaves out the attributes of principals that no policy tests.
+/// Leaves out the attributes that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
-    let key = |subject: &Subject| attributes::key(subject, attributes::OF_PRINCIPAL);
+    let key = |subject: &Subject| {
+        attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
+    };
     let mut untested = untested_keys(draft, account, restrictions.imposed().filter_map(key).collect())?;
     for subject in restrictions.imposed().filter(|subject| key(subject).is_none()) {
-        if let Subject::Denial { what, .. } = subject {
+        if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject {
             untested.retain(|key| !what.to_ascii_lowercase().contains(key));
         }
     }

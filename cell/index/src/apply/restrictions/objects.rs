@@ -7,6 +7,7 @@ use crate::{
     copy,
     format::V15,
     keys,
+    record::Object,
     restrictions::{self, Item, ItemKind, Paused, StoredRestriction},
     version::Marks,
 };
@@ -26,10 +27,31 @@ pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> +
         .chain((old.tags != new.tags).then_some(ItemKind::ObjectTags))
 }
 
-/// Records a change of either the ACL or the tags of one object.
-pub fn track(draft: &mut Draft<'_>, state: &BucketState, old: &Marks, new: &Marks) -> Result<(), StoreError> {
-    let is_tracked = draft.cell_format >= V15 && !state.owner.is_reserved();
-    let Some(kind) = differences(old, new).next().filter(|_| is_tracked) else { return Ok(()) };
+/// Records that an object has lost these kinds of access.
+pub fn track(
+    draft: &mut Draft<'_>,
+    state: &BucketState,
+    kinds: impl IntoIterator<Item = ItemKind>,
+) -> Result<(), StoreError> {
+    if draft.cell_format < V15 || state.owner.is_reserved() {
+        return Ok(());
+    }
+    kinds.into_iter().try_for_each(|kind| impose(draft, state, kind))
+}
+
+/// Overwriting an object is another way to make it private or, if its contents stay the same, to change its tags.
+pub fn track_overwrite(
+    draft: &mut Draft<'_>,
+    state: &BucketState,
+    old: &Object,
+    new: &Object,
+) -> Result<(), StoreError> {
+    // The ETag of an encrypted object changes with every copy.
+    let may_be_copy = old.len == new.len;
+    track(draft, state, differences(&old.marks, &new.marks).filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
+}
+
+fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<(), StoreError> {
     let Presence::Serving { epoch } = moves::residence(draft, state.owner)?.presence else { return Ok(()) };
     let bucket = state.name.clone();
     let subject = if kind == ItemKind::ObjectAcls {

@@ -3,7 +3,8 @@
 use super::{
     filter_for, pause_deliveries, restrict_rows,
     rows::{ItemRow, account_of},
-    untested_keys, update,
+    tags::{drop_labels, newly_tested_tags},
+    update,
 };
 use crate::{
     apply::{draft::Draft, moves},
@@ -19,7 +20,7 @@ use crate::{
     record::Bucket,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand,
-        attributes::{self, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
+        attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
         grants::Filter,
         withdrawals,
     },
@@ -98,10 +99,10 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         {
             changed.extend(inherited_denials(draft, account)?);
         }
-        // Most tags of resources are only labels, and would fill the record.
-        let key = |subject: &Subject| attributes::key(subject, OF_RESOURCE);
-        let untested = untested_keys(draft, account, changed.iter().filter_map(|(subject, _)| key(subject)).collect())?;
-        changed.retain(|(subject, is_imposed)| !is_imposed || key(subject).is_none_or(|key| !untested.contains(&key)));
+        if source == Source::Request {
+            changed.extend(newly_tested_tags(draft, account, &changed)?);
+        }
+        drop_labels(draft, account, &mut changed)?;
         changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();

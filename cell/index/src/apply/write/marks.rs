@@ -124,7 +124,7 @@ fn store(
     before: &Marks,
 ) -> Decision<()> {
     named_keys::keep_for(draft, state.owner, object)?;
-    restrictions::objects::track(draft, state, before, &object.marks)?;
+    restrictions::objects::track(draft, state, restrictions::objects::differences(before, &object.marks))?;
     draft.put(row, object);
     let Marks { tags, retention, acl, .. } = &object.marks;
     for (has_changed, kind) in [

@@ -15,7 +15,7 @@ use super::{
     Decision, Stop, blobs, condition,
     draft::Draft,
     encryption::check_key,
-    shares, sharing,
+    restrictions, shares, sharing,
     usage::{self, Change},
 };
 use crate::{
@@ -120,6 +120,9 @@ impl Writer<'_, '_> {
         let Place { version, removed } = versions::make_way(self.draft, &mut self.state, at, current.as_ref())?;
         self.change.remove(removed);
         let mut object = Object { modified: now, version, marks, ..object };
+        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Recorded | Content::Kept)) {
+            restrictions::objects::track_overwrite(self.draft, &self.state, current, &object)?;
+        }
         object.replication = status(self.draft, (self.bucket, &self.state), Selected::object(key, &object))?;
         self.admit(at, &object, content)?;
         self.draft.put(row, &object);

@@ -1,16 +1,18 @@
 //! `POST /v1/accounts/{account}/failover`.
 
 mod backups;
+mod other_copies;
 mod revival;
 
 use crate::{
     context::Context,
     directory::{
+        format::V13,
         read,
         record::moves::{Phase, Purpose},
     },
     http::{
-        error::Reply,
+        error::{Failure, Reply},
         extract::{Body, Id},
         routes::Routes,
     },
@@ -25,7 +27,7 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{AccountMove, BeginFailover};
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::Presence;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -71,28 +73,51 @@ async fn fail_over(
             Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
         }
     }
-    let mut warning = None;
+    let mut warnings = Vec::new();
     if let Some((_, to)) = furthest {
         if wanted.force || is_lost(&cx, &home, id).await? {
-            warning = backups::compare(&cx, id, &home, &to, wanted.force).await?;
+            warnings.extend(other_copies::compare(&cx, id, &to).await?.warnings());
+            warnings.extend(backups::compare(&cx, id, &home, &to, wanted.force).await?);
             propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
         } else if switching.is_none() {
             moves::plan::begin(&cx, id, Some(to)).await?;
         }
     } else {
-        let copy = copies::choose(&cx, id, &wanted, why).await?;
-        if !wanted.force && !is_lost(&cx, &home, id).await? {
-            let why = format!(
-                "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
-                 {id}` to move the account back to cell {}",
-                copy.link.cell
-            );
-            return Err(copies::refused(id, why));
-        }
-        let copy = if wanted.to.is_none() { copies::newer_target(&cx, &copy).await?.unwrap_or(copy) } else { copy };
-        warning = backups::compare(&cx, id, &home, &copy.link.cell, wanted.force).await?;
-        copies::fail_over(&cx, &home, copy).await?;
+        warnings = fail_over_to_copy(&cx, id, &home, &wanted, why).await?;
     }
+    let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     let Json(shown) = moves::api::show(State(cx), Id(id)).await?;
     Ok(Json(AccountMove { why: warning.or(shown.why), ..shown }))
+}
+
+/// Fails over an account that has no usable standby, for the reason `why`. Returns the warnings.
+async fn fail_over_to_copy(
+    cx: &Context,
+    id: AccountId,
+    home: &CellId,
+    wanted: &BeginFailover,
+    why: String,
+) -> Result<Vec<String>, Failure> {
+    let mut copy = copies::choose(cx, id, wanted, why).await?;
+    if !wanted.force && !is_lost(cx, home, id).await? {
+        let why = format!(
+            "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
+             {id}` to move the account back to cell {}",
+            copy.link.cell
+        );
+        return Err(copies::refused(id, why));
+    }
+
+    let mut warnings = Vec::new();
+    if !copy.is_stale {
+        let mut comparison = other_copies::compare(cx, id, &copy.link.cell).await?;
+        if wanted.to.is_none() && cx.directory.replica().version() >= V13 {
+            copy.link = comparison.newer.take().unwrap_or(copy.link);
+        }
+        warnings.extend(comparison.warnings());
+    }
+    warnings.extend(backups::compare(cx, id, home, &copy.link.cell, wanted.force).await?);
+
+    copies::fail_over(cx, home, copy).await?;
+    Ok(warnings)
 }

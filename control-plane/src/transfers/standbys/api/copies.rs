@@ -2,13 +2,7 @@
 
 use crate::{
     context::Context,
-    directory::{
-        command::Refusal,
-        format::V13,
-        read,
-        record::moves::{CopyState, Purpose},
-        rules::cell,
-    },
+    directory::{command::Refusal, read, record::moves::CopyState, rules::cell},
     http::error::Failure,
     transfers::{
         moves::{plan::release::is_served, rules::cannot_move},
@@ -18,7 +12,7 @@ use crate::{
 use bulkhead_api::{BeginFailover, CopyAtStake};
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
-    Link, Presence, Step,
+    Link, Presence,
     call::{self, Call},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -68,36 +62,6 @@ pub(crate) async fn choose(
         }
     }
     Err(refused(id, why))
-}
-
-/// The target of the account's running move, if its copy is complete and has changes that the kept copy lacks.
-pub(crate) async fn newer_target(cx: &Context, kept: &Usable) -> Result<Option<Usable>, Failure> {
-    if kept.is_stale || cx.directory.replica().version() < V13 {
-        return Ok(None);
-    }
-    let id = kept.link.account;
-    let running = read::moves::running(&cx.directory.view().await?, id)?.filter(|record| {
-        record.purpose == Purpose::Move
-            && matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { .. })
-    });
-    let Some(running) = running else { return Ok(None) };
-    let Some(link) = cx.cells.link(&running.state.to, id).await? else { return Ok(None) };
-
-    let is_newer = async {
-        let (target, kept) = (link.status().await?, kept.link.status().await?);
-        // The position of a copy from an earlier move belongs to another feed.
-        let is_current = target.presence == Presence::Copy { began: running.state.began };
-        Ok::<_, call::Failure>(
-            is_current && target.read_to > kept.read_to && !link.call::<bool>(&Call::IsProvisional).await?,
-        )
-    };
-    match is_newer.await {
-        Ok(is_newer) => Ok(is_newer.then_some(Usable { link, is_stale: false })),
-        Err(error) => {
-            tracing::warn!(account = %id, %error, "cannot compare the move's target with the kept copy");
-            Ok(None)
-        }
-    }
 }
 
 async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure> {

@@ -2,6 +2,7 @@
 
 pub mod copies;
 pub mod unsent;
+mod written_off;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
@@ -114,7 +115,11 @@ async fn set_regions(
 
 async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<AddStandby>) -> Reply<Vec<Standby>> {
     let view = cx.directory.view().await?;
-    let record = known(&view, id)?;
+    let Some(record) = read::account(&view, id)? else {
+        drop(view);
+        written_off::add_standby(&cx, id, wanted.cell).boxed().await?;
+        return standbys_of(&cx, id).await;
+    };
     let (home, of_cell) = (
         region_of(&cx, &view, &record.cell)?,
         wanted.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?,
@@ -164,7 +169,7 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Bod
         };
         propose(&cx, command).await?;
     }
-    of_account(State(cx), Id(id)).await
+    standbys_of(&cx, id).await
 }
 
 async fn remove(
@@ -181,11 +186,15 @@ async fn list(State(cx): State<Context>) -> Reply<Vec<Standby>> {
 }
 
 async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Standby>> {
+    known(&cx.directory.view().await?, id)?;
+    standbys_of(&cx, id).await
+}
+
+async fn standbys_of(cx: &Context, id: AccountId) -> Reply<Vec<Standby>> {
     let view = cx.directory.view().await?;
-    known(&view, id)?;
     let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
-    shown(&cx, copies).await.map(Json)
+    shown(cx, copies).await.map(Json)
 }
 
 /// Returns the standbys among these copies, with their lag if both cells respond in time.

@@ -13,7 +13,7 @@ use crate::{
         keys, read,
         record::{
             Account,
-            gone::{Rescue, WrittenOffCell},
+            gone::{Rescue, ReservedName, WrittenOffCell},
             moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, Standby},
         },
         rules::cell,
@@ -58,6 +58,14 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
                 }
                 set.put(keys::META, keys::written_off_cell(&cell), &WrittenOffCell { rescue, ..known });
             }
+        }
+        StandbyCommand::ReserveName { bucket, claim } => {
+            if let Some(record) = read::bucket(set.view, &bucket)?.filter(|record| record.claim == claim) {
+                set.put(keys::META, keys::reserved_name(&bucket), &ReservedName(record.account));
+            }
+        }
+        StandbyCommand::AddStandbyOfWrittenOff { account, cell, began } => {
+            return add_of_written_off(set, account, &cell, began);
         }
         StandbyCommand::RemoveStandby { account, cell } => return remove(set, account, &cell),
         StandbyCommand::NoteStandby { account, cell, seen: (began, phase), to, in_sync, trouble } => {
@@ -134,6 +142,23 @@ fn add(
     target.accounts += u64::from(copy.is_none());
     set.reserve(&to, &target);
     set.put_copy(id, &to, Some(&CopyRecord::of_standby(account.epoch, Phase::Clearing, None)))?;
+    Ok(Done::Ok)
+}
+
+fn add_of_written_off(set: &mut ChangeSet<'_>, id: AccountId, to: &CellId, began: Epoch) -> Decision {
+    if read::account(set.view, id)?.is_some() || read::backups::restoring(set.view, id)?.is_some() {
+        return refused(id, "the account is being restored; try again afterwards");
+    }
+    let mut target = set.require_cell(to)?;
+    if let Some(why) = target.closed(set.time()) {
+        return refused(id, format!("cell {to}: {why}"));
+    }
+
+    if read::moves::copy(set.view, id, to)?.is_none() {
+        target.accounts += 1;
+        set.reserve(to, &target);
+        set.put_copy(id, to, Some(&CopyRecord::of_standby(began, Phase::Copying, None)))?;
+    }
     Ok(Done::Ok)
 }
 

@@ -37,6 +37,8 @@ use bulkhead_moves::{
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 
+const ON_HOLD: &str = "waiting until the recovery of the directory has reached every cell";
+
 fn transient(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
@@ -55,6 +57,7 @@ pub(super) async fn depose(
     };
     let view = cx.directory.view().await?;
     let known = LastFailover::read(&view, old.account, &old.cell, epoch)?;
+    let is_on_hold = read::is_on_hold(&view)?;
     let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
     let deposed = async {
@@ -68,12 +71,19 @@ pub(super) async fn depose(
         };
         // This needs the account's cell, whereas the list above allows a failover back to the old one.
         restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
+        if is_on_hold {
+            return Err(transient(ON_HOLD));
+        }
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
             let is_written_off = cx.cells.addresses(&old.cell).map_err(transient)?.is_none();
             let lost = || {
                 if is_written_off {
-                    return transient("no cell has the account but this one; restore it from a backup, if it has one");
+                    return transient(format!(
+                        "no cell serves the account; copy it out of this cell with `bulkhead account standby add {0} --to \
+                         CELL`, then run `bulkhead account failover {0}`",
+                        old.account
+                    ));
                 }
                 let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
                 transient(format!(
@@ -117,13 +127,16 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
     let Presence::Serving { epoch } = presence else { return Ok(presence) };
     // Read after the status: another failover may have given the account back to this cell.
     let view = cx.directory.view().await.map_err(transient)?;
+    let copy = read::moves::copy(&view, old.account, &old.cell).map_err(transient)?;
+    // A recovered directory may not know yet that the account has failed back.
+    if read::is_on_hold(&view).map_err(transient)? && copy.as_ref().is_none_or(|copy| copy.began < epoch) {
+        return Err(transient(ON_HOLD));
+    }
     let is_current = match read::account(&view, old.account).map_err(transient)? {
         _ if cx.cells.addresses(&old.cell).map_err(transient)?.is_none() => false,
         Some(known) => known.cell == old.cell,
         // A failover serves an account that the directory lacks before it records it.
-        None => read::moves::copy(&view, old.account, &old.cell)
-            .map_err(transient)?
-            .is_none_or(|copy| copy.began.0 + EPOCHS_SKIPPED < epoch.0),
+        None => copy.is_none_or(|copy| copy.began.0 + EPOCHS_SKIPPED < epoch.0),
     };
     drop(view);
     if is_current {

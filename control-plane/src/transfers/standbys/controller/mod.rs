@@ -9,7 +9,7 @@ pub mod transfer;
 pub mod workers;
 pub mod written_off;
 
-use super::command::StandbyCommand;
+use super::{command::StandbyCommand, plan::returned_home};
 use crate::{
     cell_client::CellError,
     context::{Context, workers::Failures},
@@ -85,7 +85,7 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
 async fn changed(cx: &Context, (home, copy): (&Link, &Link), seen: &Seen) -> Result<(), CellError> {
     let mut watch = cx.directory.watch(copy.account);
     while look(cx, copy.account, &copy.cell)?.as_ref() == Some(seen)
-        && cx.cells.addresses(&home.cell)?.is_some()
+        && cx.cells.transfer_addresses(&home.cell)?.is_some()
         && cx.cells.addresses(&copy.cell)?.is_some()
     {
         watch.changed().await;
@@ -187,7 +187,11 @@ impl Keeper<'_> {
             None if seen.is_purged => {
                 return self.delete(seen, None, Some(copy.clone())).await;
             }
-            None => return Ok(Err(discards::last_copy(account, self.cell))),
+            None => match returned_home(cx, account).boxed().await {
+                Ok(Some(returned)) if phase == Phase::Copying => returned,
+                Ok(_) => return Ok(Err(discards::last_copy(account, self.cell))),
+                Err(failure) => return Ok(Err(failure)),
+            },
         };
         if seen.predates_loss {
             if phase != Phase::Clearing {

@@ -68,9 +68,9 @@ impl Pool for Standbys {
             self.copies.reset();
         }
         for ((account, cell), copy) in copies {
-            // While a recovery waits for cells, standbys only follow.
-            let follows = matches!(copy.phase(), Some(Phase::Copying | Phase::Following));
-            if copy.standby.is_some() && (!is_on_hold || follows && read::account(view, account)?.is_some()) {
+            // While a recovery waits for cells, no standby is deleted or rebuilt.
+            let is_kept = matches!(copy.phase(), Some(Phase::Copying | Phase::Following | Phase::Deposed));
+            if copy.standby.is_some() && (!is_on_hold || is_kept && read::account(view, account)?.is_some()) {
                 due.push(Work::Standby(account, cell));
             }
         }

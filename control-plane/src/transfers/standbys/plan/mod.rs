@@ -3,10 +3,14 @@
 pub mod activation;
 pub(crate) mod names;
 
-use crate::directory::{read, record::moves::FailoverRecord};
+use crate::{
+    context::Context,
+    directory::{read, record::moves::FailoverRecord},
+};
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link,
+    call::Failure,
     rescue::{Rescue, Search},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -36,5 +40,17 @@ impl LastFailover {
         let failed_over = placed.as_ref().map(|(at, _)| *at);
         let feed = placed.filter(|_| self.has_all_sent).map(|(_, position)| Search::Feed(position.into()));
         Rescue { deposed, home, search: Some(feed.unwrap_or(Search::ALL)), failed_over }
+    }
+}
+
+/// A link to the cell with which an account was written off, if that cell has returned.
+pub async fn returned_home(cx: &Context, account: AccountId) -> Result<Option<Link>, Failure> {
+    let find = || {
+        let Some(record) = read::written_off(&cx.directory.local_view(), account)? else { return Ok(None) };
+        cx.cells.returned_nodes(&record.cell).map(|nodes| nodes.map(|_| record.cell))
+    };
+    match find().map_err(|error| Failure::Transient(error.to_string()))? {
+        Some(cell) => cx.cells.paired_link(&cell, account, None).await.map(Some),
+        None => Ok(None),
     }
 }

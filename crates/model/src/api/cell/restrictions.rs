@@ -42,7 +42,7 @@ pub struct PendingAccounts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLoss {
     pub at: Timestamp,
-    /// It still has the replicas that it had received before this time.
+    /// The owner still has the replicas that it had received before this time.
     pub since: Timestamp,
 }
 

@@ -11,19 +11,18 @@ pub struct Health;
 impl Feature for Health {
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let mut result = Ok(());
+        for account in 0..ACCOUNTS {
+            if has_paused_deliveries(fleet, account).await {
+                let confirm = format!("account timers {} --confirm --yes", fleet.id(account));
+                fleet.command("confirm-rules", account, confirm).await;
+                result = Err("deliveries are paused".to_owned());
+            }
+        }
+
         for problem in fleet.show::<health::Health>("health").await?.problems {
             let Problem { kind, subject, what, help, .. } = &problem;
             let account = (0..ACCOUNTS).find(|account| subject.contains(&fleet.id(*account).to_string()));
             match (kind, account) {
-                (Kind::OperationStuck, Some(account)) if has_paused_deliveries(fleet, account).await => {
-                    fleet
-                        .command(
-                            "confirm-rules",
-                            account,
-                            format!("account timers {} --confirm --yes", fleet.id(account)),
-                        )
-                        .await;
-                }
                 _ if exemptions::may_stay_in_health(&fleet.history(), &problem) => continue,
                 (Kind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
                 (Kind::StandbyBehind, _) if what.contains("written off with its cell") => {

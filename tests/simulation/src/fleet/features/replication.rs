@@ -88,10 +88,6 @@ impl Feature for Replication {
             let replica = Write { bucket: format!("replicas-{destination}"), ..write.clone() };
             let is_truthful = async || {
                 let reply = fleet.insist(destination, Request::of_version("GET", &replica, None)).await;
-                // Replicas that were lost together with their bucket are resent once it exists again.
-                if reply.text().contains("NoSuchBucket") && fleet.history().setbacks(destination).next().is_some() {
-                    fleet.send(destination, objects::create(&replica.bucket)).await;
-                }
                 let is_right = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
                 if is_right { Ok(()) } else { Err(reply.to_string()) }
             };

@@ -12,10 +12,12 @@ use crate::{
             Command, RecoveryStep,
             recovery::{AdoptedBucket, adopted},
         },
+        format::V13,
         read,
         record::KeyState,
     },
     limits::ADOPTED_BUCKETS,
+    transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
@@ -106,6 +108,9 @@ pub async fn release(
     for (bucket, claim) in names {
         let question = SettleClaim { bucket: bucket.clone(), account, claim };
         if cx.cells.settle_claim(&target.cell, &question).await? == ClaimSettled::Absent {
+            if cx.directory.replica().version() >= V13 {
+                cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
+            }
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
     }

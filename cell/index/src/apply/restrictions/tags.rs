@@ -1,0 +1,67 @@
+//! Selects the changes of resource tags that count as restrictions. Most tags are only labels, and would fill the
+//! account's record.
+
+use super::{rows::ItemRow, untested_keys};
+use crate::{
+    apply::draft::Draft,
+    restrictions::{
+        ItemKind,
+        attributes::{self, OF_RESOURCE},
+        grants::Filter,
+    },
+};
+use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
+
+fn condition_key(subject: &Subject) -> Option<String> {
+    attributes::key(subject, OF_RESOURCE)
+}
+
+/// Drops the new values of tags that no policy tests. The removal of a tag stays, because [`newly_tested_tags`] could
+/// not find it later.
+pub(super) fn drop_labels(
+    draft: &Draft<'_>,
+    account: AccountId,
+    changes: &mut Vec<(Subject, bool)>,
+) -> Result<(), StoreError> {
+    let new_values =
+        changes.iter().filter(|(subject, is_imposed)| *is_imposed && matches!(subject, Subject::Denial { .. }));
+    let keys: BTreeSet<_> = new_values.filter_map(|(subject, _)| condition_key(subject)).collect();
+    let labels = untested_keys(draft, account, keys)?;
+
+    changes
+        .retain(|(subject, is_imposed)| !is_imposed || condition_key(subject).is_none_or(|key| !labels.contains(&key)));
+    Ok(())
+}
+
+/// The current values of the tags that the new or narrowed statements among `changes` test.
+pub(super) fn newly_tested_tags(
+    draft: &Draft<'_>,
+    account: AccountId,
+    changes: &[(Subject, bool)],
+) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let mut statements = String::new();
+    for (subject, is_imposed) in changes {
+        if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject
+            && *is_imposed
+            && what.starts_with('{')
+        {
+            statements += &what.to_ascii_lowercase();
+        }
+    }
+    if !statements.contains("tag/") {
+        return Ok(Vec::new());
+    }
+
+    let mut current = Filter::default();
+    for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
+        if matches!(item.kind, ItemKind::BucketTags | ItemKind::Queue | ItemKind::Topic | ItemKind::KmsKey) {
+            current.apply(draft, account, &item, draft.now(family, &key)?)?;
+        }
+    }
+
+    let values = current.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. }));
+    let tested = values.filter(|subject| condition_key(subject).is_some_and(|key| statements.contains(&key)));
+    Ok(tested.map(|subject| (subject, true)).collect())
+}

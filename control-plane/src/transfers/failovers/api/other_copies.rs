@@ -1,0 +1,66 @@
+//! Compares the copy that is about to take over with the other copies that follow the same cell.
+
+use crate::{
+    context::Context,
+    directory::{read, record::moves::CopyState},
+    http::error::Failure,
+    limits::RECHECK_TIMEOUT,
+    transfers::moves,
+};
+use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_moves::{
+    Link, Presence, Step,
+    call::{self, Call},
+};
+
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// The complete copy that is furthest ahead of the chosen one.
+    pub newer: Option<Link>,
+    unreachable: Vec<CellId>,
+}
+
+impl Comparison {
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let newer = self.newer.iter().map(|link| format!("the copy in cell {} is newer and will be kept", link.cell));
+        let unknown = |cell| format!("the copy in cell {cell} cannot be reached, and will be kept if it is newer");
+        newer.chain(self.unreachable.iter().map(unknown))
+    }
+}
+
+pub(super) async fn compare(cx: &Context, account: AccountId, chosen: &CellId) -> Result<Comparison, Failure> {
+    let view = cx.directory.view().await?;
+    let copies =
+        read::moves::copies(&view, account)?.into_iter().filter(|(_, copy)| copy.state == CopyState::Following);
+    let mut others: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.began), None])).collect();
+    if let Some(running) = read::moves::running(&view, account)?.map(|record| record.state)
+        && !matches!(running.step, Step::Switched { .. })
+    {
+        others.push((running.to, [Some(running.began), running.keeps]));
+    }
+    others.retain(|(cell, _)| cell != chosen);
+    drop(view);
+
+    let mut comparison = Comparison::default();
+    let mut furthest = moves::plan::status(cx, chosen, account).await.map_err(Failure::unavailable)?.read_to;
+    for (cell, epochs) in others {
+        let Some(link) = cx.cells.link(&cell, account).await? else { continue };
+        match tokio::time::timeout(RECHECK_TIMEOUT, position(&link, &epochs)).await {
+            Ok(Ok(position)) if position > furthest => {
+                furthest = position;
+                comparison.newer = Some(link);
+            }
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => comparison.unreachable.push(cell),
+        }
+    }
+    Ok(comparison)
+}
+
+/// `None` unless the copy is complete and began at one of `epochs`. An earlier copy has read another feed.
+async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
+    let status = link.status().await?;
+    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
+    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
+    Ok(status.read_to.filter(|_| is_comparable))
+}

@@ -1,0 +1,59 @@
+//! Adds a standby of an account that was written off with a cell that has since returned. A failover to that standby
+//! brings the whole account back.
+
+use super::{copies::refused, propose, region_of};
+use crate::{
+    accounts::plan::restrictions,
+    context::Context,
+    directory::{command::Refusal, read},
+    http::error::Failure,
+    transfers::{
+        moves,
+        standbys::{command::StandbyCommand, plan::returned_home},
+    },
+};
+use bulkhead_model::{AccountId, CellId, api::control_plane::Figures};
+use bulkhead_moves::Presence;
+
+pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
+    cx.relies_on_directory().await?;
+    let source = returned_home(cx, account).await.map_err(|why| refused(account, why))?;
+    let source = source.ok_or(Refusal::NoSuchAccount(account))?;
+    let cell = to.ok_or_else(|| refused(account, "the account was written off, so select a cell with --to"))?;
+
+    let status = source.status().await.map_err(|why| refused(account, why))?;
+    let Presence::Fenced { epoch } = status.presence else {
+        return Err(refused(
+            account,
+            format!("cell {} has not fenced the account; see `bulkhead health`", source.cell),
+        ));
+    };
+    restrictions::collect(&cx.directory, &cx.cells, account, &source.cell).await?;
+
+    let view = cx.directory.view().await?;
+    if read::tombstones::purged(&view, account)?.is_some() {
+        return Err(refused(account, "the account was purged"));
+    }
+    if read::moves::copy(&view, account, &cell)?.is_some_and(|copy| copy.phase().is_some() && copy.began == epoch) {
+        return Ok(());
+    }
+
+    let target = read::cell(&view, &cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
+    let region = region_of(cx, &view, &cell)?;
+    let allowed = read::restrictions(&view, Some(account))?.regions(vec![region_of(cx, &view, &source.cell)?]);
+    drop(view);
+    if !allowed.contains(&region) {
+        return Err(refused(account, format!("{region} is not an allowed region for the account")));
+    }
+
+    let size = Figures { accounts: 1, ..moves::plan::holds(&status) };
+    if let Some(why) = target.load(cx.watch.figures(&cell, &target)).refuses(size) {
+        return Err(refused(account, format!("cell {cell}: {why}")));
+    }
+    let presence = moves::plan::status(cx, &cell, account).await.map_err(|why| refused(account, why))?.presence;
+    if !matches!(presence, Presence::Absent { .. }) {
+        return Err(refused(account, format!("cell {cell}: {presence}")));
+    }
+
+    propose(cx, StandbyCommand::AddStandbyOfWrittenOff { account, cell, began: epoch }).await
+}
