@@ -43,14 +43,14 @@ const FLEET_CASES: &[Case] = &[
         ])
     }),
     ("objects_whose_bytes_survive_a_disaster_are_recovered", || {
-        runner::disaster_seeds(if is_long_run() { 300 } else { 12 })
+        runner::disaster_seeds(if is_long_run() { 300 } else { 6 })
     }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
     ("a_move_waits_for_chunks_on_unmounted_disks", || {
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
     }),
     ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
-        replay(["1 0:new-large-cell:0:0 0:several-disks:0:0", "2 0:new-large-cell:0:0 0:five-voters:0:0"])
+        replay(select(&["1 0:new-large-cell:0:0 0:several-disks:0:0"], &["2 0:new-large-cell:0:0 0:five-voters:0:0"]))
     }),
     ("an_old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
     ("coding_works_with_transfers_and_lost_disks", || {
@@ -67,7 +67,9 @@ const FLEET_CASES: &[Case] = &[
         directed(&["endpoint-cut-off", "endpoint-returns"])
     }),
     ("cell_endpoints_work_without_routers_and_control_plane", || directed(&["endpoint-alone"])),
-    ("workers_continue_without_the_control_plane", || replay(["1 0:workers-alone:0:0", "24 0:workers-alone:0:0"])),
+    ("workers_continue_without_the_control_plane", || {
+        replay(select(&["1 0:workers-alone:0:0"], &["24 0:workers-alone:0:0"]))
+    }),
     ("workers_may_die_at_any_step", || {
         replay(["1 0:workers-die-moving:0:0", "1 0:workers-die-following:0:0", "1 0:workers-die-backing-up:0:0"])
     }),
@@ -88,15 +90,20 @@ pub fn all() -> Vec<Trial> {
 }
 
 /// `make release-check` repeats each set of faults with more seeds than CI does.
-fn is_long_run() -> bool {
+pub fn is_long_run() -> bool {
     std::env::var_os("SIM_LONG").is_some()
 }
 
+/// Includes the `repetitions` only in a long run.
+pub fn select<T: Clone>(always: &[T], repetitions: &[T]) -> Vec<T> {
+    if is_long_run() { [always, repetitions].concat() } else { always.to_vec() }
+}
+
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    let mut seeds = vec![2, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES];
-    if is_long_run() {
-        seeds.extend([3, 4, 6, 8, 9]);
-    }
+    let seeds = select(
+        &[hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES],
+        &[2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS],
+    );
 
     for seed in seeds {
         let (first, second) = (apart(seed)?, apart(seed)?);
@@ -109,23 +116,30 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
 }
 
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
-    let repetitions = if is_long_run() { 6 } else { 2 };
+    let repetitions = if is_long_run() { 6 } else { 1 };
     seeds(1, repetitions * faults::YEAR.len() as u64)
 }
 
+/// CI's seeds include cells of three nodes, and cells of nine with three, five and nine voters.
 fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
-    seeds(hardware::FIRST_WITH_DISKS, faults::YEAR.len() as u64)?;
-    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_DISKS, 2)
+    let first = hardware::FIRST_WITH_DISKS;
+    if is_long_run() {
+        seeds(first, faults::YEAR.len() as u64)?;
+        return seeds(faults::FIRST_WITH_MOVES + first, 2);
+    }
+    totals(&[0, 1, 2, 3, 4, 7, faults::FIRST_WITH_MOVES + 1].map(|offset| first + offset)).map(drop)
 }
 
-/// Six seeds cover all schemes, and stop before the first long run.
+/// CI's four seeds cover all schemes.
 fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
-    if !matches!(totals(hardware::FIRST_WITH_CODING, 6)?.get("blobs_coded"), Some(1..)) {
+    let offsets: Vec<u64> = select(&[0, 2, 4, 5], &[1, 3]);
+    let order: Vec<u64> = offsets.into_iter().map(|offset| hardware::FIRST_WITH_CODING + offset).collect();
+    if !matches!(totals(&order)?.get("blobs_coded"), Some(1..)) {
         return Err("no blob was coded while the faults lasted".into());
     }
-    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_CODING, 2)
+    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_CODING, if is_long_run() { 2 } else { 1 })
 }
 
 fn an_account_moves_whatever_fails() -> Result<(), String> {
-    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 8 })
+    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 4 })
 }

@@ -125,13 +125,12 @@ fn seed_order(first: u64, count: u64) -> impl Iterator<Item = u64> {
 }
 
 fn seeds(first: u64, count: u64) -> Result<(), String> {
-    totals(first, count).map(drop)
+    totals(&seed_order(first, count).collect::<Vec<_>>()).map(drop)
 }
 
 /// Runs seeds until one fails, and adds up their figures.
 /// Some take ten times as long as others, so each thread takes the next one when it is done.
-fn totals(first: u64, count: u64) -> Result<BTreeMap<String, u64>, String> {
-    let order: Vec<u64> = seed_order(first, count).collect();
+fn totals(order: &[u64]) -> Result<BTreeMap<String, u64>, String> {
     let next = AtomicUsize::new(0);
     let sums = Mutex::new(BTreeMap::new());
     let work = || -> Result<(), String> {
@@ -148,7 +147,7 @@ fn totals(first: u64, count: u64) -> Result<BTreeMap<String, u64>, String> {
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a thread panicked".to_owned())?)
     })?;
     let sums = sums.into_inner().map_err(|error| error.to_string())?;
-    println!("{count} seeds from {first} on: nothing wrong; {sums:?}");
+    println!("{} seeds: nothing wrong; {sums:?}", order.len());
     Ok(sums)
 }
 

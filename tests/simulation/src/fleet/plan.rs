@@ -76,6 +76,17 @@ pub fn seeds_for_all_pairs() -> u64 {
     (pairs().len() as u64).div_ceil(PAIRS)
 }
 
+/// This many consecutive seeds start with each incident once.
+pub fn seeds_for_all_incidents() -> u64 {
+    let incidents: usize = features::all().iter().map(|feature| feature.incidents().len()).sum();
+    cycle_length(incidents) as u64
+}
+
+/// A third of the seeds have only random steps.
+fn cycle_length(incidents: usize) -> usize {
+    incidents * 3 / 2 + 1
+}
+
 pub fn steps(seed: u64) -> Vec<Step> {
     let (rng, all) = (Rng::from_seed(mixed(!seed)), features::actions());
     let step = |at, action| Step { at, action, account: usize::from(rng.below(4) == 0), variant: rng.below(VARIANTS) };
@@ -95,7 +106,7 @@ pub fn steps(seed: u64) -> Vec<Step> {
     }
     let mut at = 1_000;
     let incidents: Vec<_> = features::all().iter().flat_map(|feature| feature.incidents()).collect();
-    let incident = incidents.get(seed as usize % (incidents.len() * 3 / 2 + 1));
+    let incident = incidents.get(seed as usize % cycle_length(incidents.len()));
     for word in incident.iter().flat_map(|incident| incident.split(' ')) {
         match all.iter().find(|action| action.name == word) {
             Some(&action) => steps.push(Step { at, action, account: 0, variant: VARIANTS + rng.below(VARIANTS) }),

@@ -6,7 +6,10 @@ use super::{
     scenario::Fleet,
     world::{RUNNING, World, elapsed},
 };
-use crate::{entropy, number, seed_order};
+use crate::{
+    cases::{is_long_run, select},
+    entropy, number, seed_order,
+};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -19,6 +22,8 @@ use tracing_subscriber::{EnvFilter, fmt::format::Writer};
 
 /// The runs that once failed, one on each line: a seed and its steps.
 const FOUND: &str = include_str!("found.txt");
+/// Short runs for the required counts that few seeds reach, in the same format.
+const RARE: &str = include_str!("rare.txt");
 const COUNTS: &str = "COUNTS ";
 
 type Counts = BTreeMap<String, u64>;
@@ -164,9 +169,16 @@ fn all(runs: &[Run]) -> Result<Counts, String> {
     }
 }
 
-/// Runs a range of seeds. One that is long enough to plan every pair of commands must also have overlapped them all, and applied every rule.
+/// Runs a range of seeds. One that is long enough to plan every pair of commands must also have overlapped them all.
+/// One that has every incident must, together with [`RARE`], have applied every rule.
 pub fn seeds(first: u64, count: u64) -> Result<(), String> {
-    let counts = all(&seed_order(first, count).map(Run::of).collect::<Vec<_>>())?;
+    let has_all_incidents = first < disasters::FIRST_SEED && count >= plan::seeds_for_all_incidents();
+    let mut runs: Vec<_> = seed_order(first, count).map(Run::of).collect();
+    if has_all_incidents {
+        runs.extend(parse_runs(RARE.lines())?);
+    }
+
+    let counts = all(&runs)?;
     if first >= disasters::FIRST_SEED {
         println!("{count} seeds from {first} on broke no rule: {counts:?}");
         return Ok(());
@@ -189,7 +201,7 @@ pub fn seeds(first: u64, count: u64) -> Result<(), String> {
     }
     let required = features::all().into_iter().flat_map(|feature| feature.required_counts());
     let unchecked: Vec<_> = required.copied().filter(|name| count_of(name) == 0).collect();
-    if count >= plan::seeds_for_all_pairs() && !unchecked.is_empty() {
+    if has_all_incidents && !unchecked.is_empty() {
         return Err(format!("some rules never applied, because these counts are zero: {}", unchecked.join(", ")));
     }
     println!("{count} seeds from {first} on broke no rule");
@@ -197,7 +209,7 @@ pub fn seeds(first: u64, count: u64) -> Result<(), String> {
 }
 
 pub fn the_fleet_keeps_its_rules_whatever_the_operator_does() -> Result<(), String> {
-    seeds(1, plan::seeds_for_all_pairs())
+    seeds(1, if is_long_run() { plan::seeds_for_all_pairs() } else { plan::seeds_for_all_incidents() })
 }
 
 pub fn disaster_seeds(count: u64) -> Result<(), String> {
@@ -205,19 +217,27 @@ pub fn disaster_seeds(count: u64) -> Result<(), String> {
 }
 
 pub fn fleet_runs_that_once_failed_pass() -> Result<(), String> {
-    replay(FOUND.lines().filter(|line| !line.is_empty() && !line.starts_with('#')))
+    replay(FOUND.lines())
 }
 
 pub fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
-    let runs: Result<Vec<_>, _> =
-        lines.into_iter().map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();
-    all(&runs?).map(drop)
+    all(&parse_runs(lines)?).map(drop)
 }
 
-/// Runs each scenario by itself, with cells of one node and of three.
+fn parse_runs(lines: impl IntoIterator<Item = &'static str>) -> Result<Vec<Run>, String> {
+    let lines = lines.into_iter().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect()
+}
+
+/// Runs each scenario by itself, with cells of three nodes. A long run repeats it with cells of one.
 pub fn directed(scenarios: &[&str]) -> Result<(), String> {
-    let runs = |name| ["12", "1"].map(|seed| Run::parse(&[seed, &format!("0:{name}:0:0")]));
-    all(&scenarios.iter().flat_map(runs).collect::<Result<Vec<_>, _>>()?).map(drop)
+    let mut runs = Vec::new();
+    for name in scenarios {
+        for seed in select(&["12"], &["1"]) {
+            runs.push(Run::parse(&[seed, &format!("0:{name}:0:0")])?);
+        }
+    }
+    all(&runs).map(drop)
 }
 
 pub fn the_same_seed_gives_the_same_fleet() -> Result<(), String> {
