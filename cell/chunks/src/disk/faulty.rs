@@ -280,10 +280,17 @@ impl State {
     }
 }
 
+/// Truncates or appends zeros. In test builds, [`Vec::resize`] appends one byte at a time.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    let zeros = vec![0; len - bytes.len()];
+    bytes.extend_from_slice(&zeros);
+}
+
 impl Content {
     /// Writes the dirty sectors that `kept` selects to the medium and drops the others. The length always becomes durable.
     fn write_back(&mut self, mut kept: impl FnMut() -> bool) {
-        self.medium.resize(self.memory.len(), 0);
+        resize(&mut self.medium, self.memory.len());
         for sector in std::mem::take(&mut self.dirty) {
             let from = sector * SECTOR;
             let to = (from + SECTOR).min(self.memory.len());
@@ -296,7 +303,7 @@ impl Content {
     fn write(&mut self, bytes: &[u8], at: usize) {
         let end = at + bytes.len();
         if self.memory.len() < end {
-            self.memory.resize(end, 0);
+            resize(&mut self.memory, end);
         }
         self.memory[at..end].copy_from_slice(bytes);
         if let Some(sectors) = sectors(at, end) {
@@ -505,7 +512,7 @@ impl DiskFile for FaultyFile {
         self.disk.enter(|_| None)?;
         let content = &mut *self.content.lock();
         let (len, before) = (position(len)?, content.memory.len());
-        content.memory.resize(len, 0);
+        resize(&mut content.memory, len);
         content.dirty.retain(|sector| sector * SECTOR < len);
         content.dirty.extend(sectors(before, len).into_iter().flatten());
         Ok(())

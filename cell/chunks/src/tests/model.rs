@@ -262,6 +262,8 @@ async fn run(seed: u64, space: u64, steps: Vec<Step>) -> Result<(), TestCaseErro
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("SIM_LONG").is_some() { 256 } else { 64 }))]
+
     #[test]
     fn nothing_acknowledged_is_lost_and_no_wrong_byte_is_read(
         seed: u64,

@@ -167,11 +167,12 @@ mod tests {
 
     #[test]
     fn at_most_one_in_a_hundred_harmless_releases_is_stopped() {
+        let releases = if std::env::var_os("SIM_LONG").is_some() { 200 } else { 50 };
         for (per_look, one_in) in [(3, 100), (300, 500)] {
             let harmless = Release { per_look, old_fail_one_in: one_in, new_fail_one_in: one_in, slower_ms: 0 };
-            let stopped = (0..200).filter(|seed| harmless.is_stopped(*seed)).count();
-            println!("{stopped} of 200 releases with {per_look} requests for each look were stopped");
-            assert!(stopped <= 2, "{stopped} of 200 with {per_look} requests for each look");
+            let stopped = (0..releases).filter(|seed| harmless.is_stopped(*seed)).count() as u64;
+            println!("{stopped} of {releases} releases with {per_look} requests for each look were stopped");
+            assert!(stopped <= releases / 100, "{stopped} of {releases} with {per_look} requests for each look");
         }
     }
 
