@@ -1,7 +1,7 @@
 // Previews display each type of file, and never run a script that a file contains.
 
 import assert from "node:assert/strict";
-import { checkPage, fleet, journey, see, setUp, signIn, until } from "./support/console.mjs";
+import { ALL_VARIANTS, checkPage, fleet, journey, see, setUp, signIn, until } from "./support/console.mjs";
 import { mediaFiles, showsMedia } from "./support/media.mjs";
 import { objectPage, open } from "./support/objects.mjs";
 
@@ -73,7 +73,10 @@ journey("HTML and SVG run no script under any name or content type", async (page
   await root.bucket(Bucket);
   const files = Object.entries(SCRIPTED).flatMap(([content, Body]) =>
     Object.entries(TYPES).flatMap(([declared, ContentType]) =>
-      Object.keys(TYPES).map((extension) => ({ Key: `${content}-as-${declared}.${extension}`, Body, ContentType })),
+      Object.keys(TYPES)
+        // The name selects the viewer only if the declared type has none, as with HTML.
+        .filter((extension) => ALL_VARIANTS || declared === "html" || extension === content)
+        .map((extension) => ({ Key: `${content}-as-${declared}.${extension}`, Body, ContentType })),
     ),
   );
   for (const file of files) await root.s3.putObject({ Bucket, ...file });

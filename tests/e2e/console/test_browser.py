@@ -5,6 +5,7 @@ SCREENSHOTS=DIR      saves a picture of each page that is checked, and of each f
 FROM_TREE=1          serves scripts and styles from console/web, so that changes need no build
 DEADLINE_SECONDS=N   sets how long a step may wait
 CHROMIUM=PROGRAM     selects the browser
+ALL_VARIANTS=1       also runs axe on the phone layout of every page, and previews every combination of name and type
 """
 
 import os
@@ -15,9 +16,11 @@ from pathlib import Path
 import pytest
 from support.fleet import blueprint, one_cell
 from support.tools import REPOSITORY, require, run_tool
+from support.workspace import run_directory
 
 HERE = Path(__file__).parent
 NAMES = sorted(file.name.removesuffix(".test.mjs") for file in HERE.glob("*.test.mjs"))
+INHERITED_VARIABLES = ("SCREENSHOTS", "FROM_TREE", "DEADLINE_SECONDS", "ALL_VARIANTS")
 HIGH_RATES = blueprint(gets_per_second=100_000, puts_per_second=20_000, lists_per_second=2_000)
 # The other files have a fleet of one cell, because they change it or use common bucket names.
 OWN_FLEET = [HIGH_RATES, one_cell]
@@ -52,13 +55,14 @@ def test_console(name, node_tools, fleet):
     env = {
         "CHROMIUM": find_browser(name),
         "NODE_PATH": packages,
+        "NODE_COMPILE_CACHE": run_directory() / "node-cache",
         "BULKHEAD_BIN_DIR": fleet.programs,
         "FLEET_DATA": fleet.data,
         "FLEET_DIR": fleet.dir,
         "FLEET_GREETING": getattr(fleet, "greeting", ""),
         "FLEET_PORT": str(fleet.port),
     }
-    env |= {key: os.environ[key] for key in ("SCREENSHOTS", "FROM_TREE", "DEADLINE_SECONDS") if key in os.environ}
+    env |= {key: os.environ[key] for key in INHERITED_VARIABLES if key in os.environ}
 
     options = ["--test", "--test-reporter=spec"]
     if pattern := os.environ.get("ONLY"):

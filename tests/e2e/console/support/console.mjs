@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { DEADLINE, Fleet } from "./fleet.mjs";
@@ -10,6 +11,7 @@ import { require } from "./packages.mjs";
 export { until } from "./fleet.mjs";
 
 const { SCREENSHOTS, FROM_TREE, CHROMIUM = "chromium" } = process.env;
+const AXE_SOURCE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 const DESKTOP = { width: 1360, height: 860 };
 const PHONE = { width: 375, height: 740 };
 // The browser inherits this zone. It differs from UTC and has no ambiguous times because its clocks never change.
@@ -18,7 +20,10 @@ process.env.TZ = "Asia/Kolkata";
 /** Tests use this text in names, and expect to see it unchanged. */
 export const MARKUP = `<img src=x onerror="alert(1)">`;
 export const fleet = new Fleet();
+/** `make release-check` sets this variable. */
+export const ALL_VARIANTS = process.env.ALL_VARIANTS === "1";
 let browser;
+let isFirstPage = true;
 
 /** Starts the browser for the tests of a file. `prepare` runs once before them. */
 export function setUp({ prepare } = {}) {
@@ -102,30 +107,35 @@ export async function submit(page, name) {
   await element.waitForElementState("hidden");
 }
 
-/** Checks the page with axe and for horizontal overflow, on a phone in dark mode and on a desktop in light mode. */
+/**
+ * Checks the page with axe and for horizontal overflow, on a phone in dark mode and on a desktop in light mode.
+ * Without `ALL_VARIANTS`, axe checks the phone layout only for the first page of each test file.
+ */
 export async function checkPage(page, name) {
   await page.locator("[aria-busy=true]").first().waitFor({ state: "hidden" });
-  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(require("axe-core").source);
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(AXE_SOURCE);
   // Otherwise the layout would decide which element is checked in its hover colours.
   await page.mouse.move(0, 0);
   const variants = [
-    [`${name}-phone`, PHONE, "dark"],
-    [name, DESKTOP, "light"],
+    [`${name}-phone`, PHONE, "dark", ALL_VARIANTS || isFirstPage],
+    [name, DESKTOP, "light", true],
   ];
-  for (const [variant, viewport, colorScheme] of variants) {
+  isFirstPage = false;
+  for (const [variant, viewport, colorScheme, usesAxe] of variants) {
     await page.setViewportSize(viewport);
     await page.emulateMedia({ colorScheme });
     await screenshot(page, variant);
-    assert.deepEqual(await page.evaluate(findViolations), [], variant);
+    assert.deepEqual(await page.evaluate(findViolations, usesAxe), [], variant);
   }
 }
 
-async function findViolations() {
+async function findViolations(usesAxe) {
   // Pages do not refresh while they are hidden, so axe sees elements that stay in place.
   Object.defineProperty(document, "hidden", { value: true, configurable: true });
   // Charts adapt to a new width in the next frame.
   await new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)));
-  const { violations } = await window.axe.run({ iframes: false, preload: false, resultTypes: ["violations"] });
+  const options = { iframes: false, preload: false, resultTypes: ["violations"] };
+  const violations = usesAxe ? (await window.axe.run(options)).violations : [];
   delete document.hidden;
   const serious = violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
   const found = serious.map(({ id, nodes: [node] }) => `${id}: ${node.html} ${node.failureSummary}`);
