@@ -70,12 +70,13 @@ release-check: ## run what CI leaves out: all of the following five targets, whi
 release-package: package test-build needs-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
 
-release-e2e: test-build needs-clients ## run the long end-to-end tests, and repeat the client tests through a cell endpoint
+release-e2e: test-build needs-clients ## run the long end-to-end tests, the client tests through a cell endpoint, and all variants of the console tests
 	@$(PYTEST) tests/e2e --ignore tests/e2e/package -m release
-	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint and not release'
+	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint'
+	@ALL_VARIANTS=1 $(PYTEST) tests/e2e/console/test_browser.py
 
-release-sim: needs ## run the simulations with more seeds for each set of faults
-	@SIM_LONG=1 $(TEST_BUILD) .ci/nextest --workspace --test sim
+release-sim: needs ## run the Rust tests with more seeds for the simulations and more random cases
+	@SIM_LONG=1 $(TEST_BUILD) .ci/nextest --workspace --tests
 
 release-drills: chaos crash partition corrupt wipe runbooks ## run the fault drills at their full length
 

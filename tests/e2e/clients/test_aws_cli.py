@@ -57,6 +57,7 @@ def test_aws_cli_syncs_lists_and_removes_small_files(account, scratch):
     aws(account, "s3", "rb", "s3://aws-syncs")
 
 
+@pytest.mark.release
 def test_aws_cli_acts_for_users_with_different_rights(account, scratch):
     account.bucket("aws-users")
     url = "s3://aws-users/file"
@@ -111,6 +112,7 @@ def test_aws_cli_does_not_wait_after_an_empty_object(account, scratch):
     aws(account, "s3", "cp", "--recursive", source, "s3://aws-empty/", env={"AWS_CONFIG_FILE": config}, timeout=50)
 
 
+@pytest.mark.release
 def test_aws_cli_creates_keys_and_copies_with_encryption(account):
     require("aws")
     account.run(*script("clients/encryption"), "aws_cli")

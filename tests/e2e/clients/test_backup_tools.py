@@ -58,6 +58,7 @@ def test_restic_prunes_in_a_bucket_with_default_retention(account, scratch):
 
 @one_cell
 @dev_options("--tls")
+@pytest.mark.release
 def test_pgbackrest_backs_up_and_restores_over_tls(fleet, account):
     require("pgbackrest")
     if not Path("/usr/lib/postgresql").exists():

@@ -52,6 +52,7 @@ def test_terraform_creates_and_destroys_buckets(account, scratch):
 
 
 @pytest.mark.shared
+@pytest.mark.release
 def test_terraform_changes_every_field_of_users_groups_roles_and_policies(account, scratch):
     administrator = create_user(account, "terraform-admin", policy_arn="arn:aws:iam::aws:policy/AdministratorAccess")
     apply_and_destroy(administrator, scratch, "identities.tf", steps=4)

@@ -99,6 +99,7 @@ def object_keys(messages):
     ]
 
 
+@pytest.mark.release
 def test_terraform_manages_queues_topics_and_notifications(fleet):
     tenant = Tenant(fleet, "sqs-terraform")
     tenant.env["TF_CLI_ARGS"] = "-no-color -input=false"

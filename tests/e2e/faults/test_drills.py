@@ -15,6 +15,7 @@ def power_cuts(fleet, options):
 
 
 @one_cell
+@pytest.mark.release
 def test_acknowledged_objects_survive_killed_processes(fleet):
     drill(fleet, "chaos --short --pause-max 30")
 
@@ -56,12 +57,13 @@ def test_cell_fills_to_its_declared_capacity_and_accepts_writes_after_deletions(
     drill(fleet, "fill --private-cluster --short")
 
 
+@pytest.mark.release
 @pytest.mark.unstarted
 @pytest.mark.parametrize(
     "size",
     [
         pytest.param("--clients 2 --moves 1 --drain 2", id="small"),
-        pytest.param("--clients 4 --moves 2 --drain 6", id="large", marks=pytest.mark.release),
+        pytest.param("--clients 4 --moves 2 --drain 6", id="large"),
     ],
 )
 def test_nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain(fleet, size):

@@ -8,6 +8,7 @@ pytestmark = pytest.mark.load
 
 
 @one_cell
+@pytest.mark.release
 def test_racers_have_exactly_one_winner(fleet):
     drill(fleet, "racers")
 
