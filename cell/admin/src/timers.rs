@@ -89,6 +89,7 @@ fn describe(item: &Item) -> String {
             return format!("KMS key {}", NamedKeyId(item.name[..].try_into().unwrap_or_default()));
         }
         ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
+        ItemKind::Alias => "KMS",
         ItemKind::AccessKey => "access key",
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",
         ItemKind::ObjectTags => "tags of the objects in bucket",

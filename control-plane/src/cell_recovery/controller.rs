@@ -89,6 +89,7 @@ async fn check(
         }
         Verdict::Departed(epoch) => accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await?,
         Verdict::Leave => {}
+        Verdict::Ahead => accounts::restrict(cx, cell, unchecked.account, recovery).await?,
         Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovery).await?,
     }
     cx.cells.mark_checked(cell, unchecked.account).await?;

@@ -83,8 +83,12 @@ impl Supervisor {
     fn route(&self) -> Result<Route, Failure> {
         let (view, mut cells) = (self.dispatcher.directory.local_view(), Vec::new());
         for Access { cell: id, grant, .. } in &self.accesses {
-            let returned =
-                self.dispatcher.cells.returned_nodes(id).map_err(transient)?.filter(|_| *grant == Grant::SendUnsent);
+            let returned = self
+                .dispatcher
+                .cells
+                .returned_nodes(id)
+                .map_err(transient)?
+                .filter(|_| matches!(grant, Grant::SendUnsent | Grant::Export { .. }));
             let record = read::cell(&view, id)
                 .map_err(transient)?
                 .filter(|record| cell::runs(&record.state) || returned.is_some());

@@ -1,8 +1,11 @@
 """A cell is recovered from a node that has missed a move or a switchover."""
 
 import pytest
+from support.disasters import back_up, recover_directory_on_hold, snapshot
+from support.errors import DENIED, outcome
 from support.fleet import FAR, moment, read, wait
-from support.identities import with_key
+from support.identities import create_user, with_key
+from support.policies import allow, policy
 from support.processes import processes
 from support.storage import wait_for_copies
 
@@ -199,3 +202,45 @@ def test_cell_is_recovered_together_with_an_older_directory(fleet, account, bodi
     wait("the replacement", lambda: fleet.run("node", "replace", f"{cell}-1", f"{cell}-2", "--lost"))
     account.assert_holds("data", bodies)
     account.assert_holds("later", {})
+
+
+def recover_directory_without(fleet, cell, *source):
+    leave_only_outdated_node(fleet, cell)
+    recover_directory_on_hold(fleet, *source)
+    wait_for_plan(fleet, cell)
+
+
+def test_newer_standby_is_found_although_the_directory_has_forgotten_a_switchover(fleet, account, bodies):
+    standby = account.cell()
+    fleet.standby(account)
+    fleet.run("account", "failover", account.id, "--yes")
+    fleet.caught_up()
+    wait_until_applied(fleet, "c3")
+    fleet.run("node", "stop", "c3-3")
+    bodies |= wait("a write that the node misses", lambda: account.fill("data", 1, prefix="missed"))
+    fleet.caught_up()
+    recover_directory_without(fleet, "c3", "--from-cells")
+
+    failover = f"account failover {account.id} --to {standby} --force"
+    assert failover in fleet.fails("cell", "recover", "c3", "--yes")
+
+    fleet.run(*failover.split(), "--yes")
+    account.assert_holds("data", bodies)
+
+
+@pytest.mark.release
+def test_backup_that_is_newer_than_the_index_and_the_directory_is_listed_and_its_revocations_apply(fleet, account):
+    cell = account.cell()
+    user = create_user(account, "leaver", policy(allow()))
+    back_up(fleet, account)
+    older = snapshot(fleet)
+    wait_until_applied(fleet, cell)
+    fleet.run("node", "stop", f"{cell}-3")
+    wait("the revocation", lambda: account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own"))
+    back_up(fleet, account)
+    recover_directory_without(fleet, cell, older)
+
+    assert account.id in fleet.run("cell", "recover", cell, "--yes").output
+
+    wait("the account", account.s3.list_buckets)
+    assert outcome(user.s3.list_buckets) == DENIED

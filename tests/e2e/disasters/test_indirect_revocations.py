@@ -8,11 +8,12 @@ from support.disasters import (
     fetch_restrictions,
     is_in_index,
     recover_directory,
+    recover_directory_on_hold,
     snapshot,
     write_off,
 )
 from support.errors import DENIED, OK, outcome
-from support.fleet import moment, one_cell, read, wait
+from support.fleet import DEADLINE_SECONDS, FAR, moment, one_cell, read, wait
 from support.identities import accounts_in_two_cells, create_user
 from support.policies import SECRET, allow, deny_if, policy, tags
 from support.sessions import role, tenant
@@ -101,9 +102,7 @@ def test_failover_applies_revocations_that_only_a_backup_has(fleet, account):
     back_up(fleet, account)
     fleet.nodes("kill", "c1")
     fleet.nodes("start", "c3")
-    fleet.lose_directory()
-    fleet.fails("control-plane", "recover", older, "--wait", 1)
-    wait("the standby's cell", lambda: fleet.run("control-plane", "recovery", "--finish"))
+    recover_directory_on_hold(fleet, older)
 
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
 
@@ -183,7 +182,7 @@ def test_merged_write_does_not_lift_a_later_denial_by_tag(fleet, account):
 @one_cell
 def test_object_that_an_overwrite_made_private_stays_private_after_a_rewind(fleet, account):
     guest = fleet.account("guest")
-    account.s3.create_bucket(Bucket="data", ObjectOwnership="ObjectWriter")
+    account.s3.create_bucket(Bucket="data", ObjectOwnership="BucketOwnerPreferred")
     grant = f"id={guest.s3.list_buckets()['Owner']['ID']}"
     account.s3.put_object(Bucket="data", Key="k", Body=b"secret", GrantRead=grant)
     wait("the grant", lambda: read(guest.s3, "data", "k") == b"secret")
@@ -214,3 +213,51 @@ def test_tags_that_changed_before_a_policy_tested_them_survive_a_restore(fleet, 
     wait("the account", account.s3.list_buckets)
     send = user.client("sqs").send_message
     assert [outcome(send, QueueUrl=url, MessageBody="job") for url in urls] == [DENIED, DENIED, OK]
+
+
+@one_cell
+def test_revocation_in_a_second_standby_applies_while_the_directory_is_on_hold(fleet, account):
+    user = create_user(account, "leaver", policy(allow()))
+    fleet.standby(account)
+    fleet.run("cell", "stamp", "--name", "c4", "--blueprint", "dev", "--region", FAR)
+    fleet.run("account", "standby", "add", account.id, "--to", "c4", "--wait", DEADLINE_SECONDS)
+    fleet.nodes("kill", "c3")
+    older = snapshot(fleet)
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    wait("the second standby", lambda: fleet.json("account", "standby")[1].get("lag_changes") == 0)
+    account.bucket("later")
+    account.fill("later", 1)
+    wait("a later report of its cell", lambda: fleet.objects("c4") == 1)
+    for cell in ("c1", "c4"):
+        fleet.nodes("kill", cell)
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c3", "--force", "--yes"))
+
+    fleet.nodes("start", "c4")
+
+    wait("the revocation", lambda: outcome(user.s3.list_buckets) == DENIED)
+
+
+def test_paths_tested_aliases_and_redrive_permissions_survive_a_restore(fleet, account):
+    iam, kms, sqs = map(account.client, ("iam", "kms", "sqs"))
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    kms.create_alias(AliasName="alias/open", TargetKeyId=key)
+    by_alias = {"ForAnyValue:StringEquals": {"kms:ResourceAliases": "alias/open"}}
+    user = create_user(account, "moved", policy(allow("kms:*", Condition=by_alias)))
+    url = sqs.create_queue(QueueName="dead")["QueueUrl"]
+    closed = {"RedriveAllowPolicy": '{"redrivePermission":"denyAll"}'}
+    assert outcome(user.client("kms").describe_key, KeyId=key) == OK
+    back_up(fleet, account)
+    kms.delete_alias(AliasName="alias/open")
+    iam.update_user(UserName="moved", NewPath="/former/")
+    sqs.set_queue_attributes(QueueUrl=url, Attributes=closed)
+    fetch_restrictions(fleet, account)
+    write_off(fleet, account.cell())
+
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    wait("the account", account.s3.list_buckets)
+    assert DENIED in outcome(user.client("kms").describe_key, KeyId=key)
+    assert iam.get_user(UserName="moved")["User"]["Path"] == "/former/"
+    assert sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(closed))["Attributes"] == closed

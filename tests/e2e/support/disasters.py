@@ -33,6 +33,13 @@ def recover_directory(fleet, *source):
     fleet.run("control-plane", "recover", *source, "--wait", DEADLINE_SECONDS)
 
 
+def recover_directory_on_hold(fleet, *source):
+    """Recovers the directory as far as that is possible while a cell is down."""
+    fleet.lose_directory()
+    fleet.fails("control-plane", "recover", *source, "--wait", 1)
+    wait("the other cells", lambda: fleet.run("control-plane", "recovery", "--finish"))
+
+
 def health(fleet):
     return fleet.run("health", "--json", check=False).stdout
 

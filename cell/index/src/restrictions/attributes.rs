@@ -8,6 +8,7 @@ use bulkhead_model::restrictions::Subject;
 /// The ends of the scopes.
 pub const OF_PRINCIPAL: &str = ":attributes";
 pub const OF_RESOURCE: &str = ":tags";
+pub const LATEST_VALUE: &str = ":latest";
 pub const SESSION_DURATION: &str = ":duration";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {

@@ -3,7 +3,7 @@
 
 use super::{
     Item, ItemKind,
-    attributes::{self, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
+    attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
     statements::{self, Document},
     withdrawals::Withdrawals,
 };
@@ -13,7 +13,7 @@ use crate::{
     history::Rows,
     identity::{Identity, IdentityKind, IdentityProvider, ManagedPolicy, NamedPolicy, UserKey},
     keys,
-    named_key::{KeyState, NamedKey},
+    named_key::{Alias, KeyState, NamedKey},
     notification::Notifications,
     queue::{Queue, blocked, topic::Topic},
     replication::Replication,
@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
+const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
 const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
@@ -38,6 +39,8 @@ pub struct Filter {
     imposed: Withdrawals,
     /// The withdrawals are not all known any more.
     withdraws_all: bool,
+    /// The tenant may have edited the rows without knowing that the withdrawals were missing.
+    pub is_late: bool,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
 }
@@ -45,7 +48,7 @@ pub struct Filter {
 impl Filter {
     pub fn new(restrictions: &Restrictions) -> Self {
         let withdraws_all = restrictions.get(&Subject::Forgotten).is_some();
-        Self { imposed: Withdrawals::new(restrictions), withdraws_all, seen: BTreeSet::new() }
+        Self { imposed: Withdrawals::new(restrictions), withdraws_all, ..Self::default() }
     }
 
     pub fn has_effect(&self) -> bool {
@@ -82,12 +85,19 @@ impl Filter {
             ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
                 provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
             })?,
+            ItemKind::Alias => {
+                let Alias { name, key, .. } = format::decode(&stored)?;
+                let is_current =
+                    self.is_current(&format!("key {key}{OF_RESOURCE}"), format!("kms:ResourceAliases={name}"));
+                return Ok(value.filter(|_| is_current));
+            }
             ItemKind::KmsKey => edit(&stored, |key| self.kms_key(key))?,
             ItemKind::Queue if item.is_webhook() => {
                 return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
             }
             ItemKind::Queue => edit(&stored, |queue: &mut Queue| {
                 self.tags(&scope("queue"), &mut queue.tags);
+                self.redrive_allow_policy(&scope("queue"), &mut queue.attributes);
                 self.policy_attribute(&scope("queue"), &mut queue.attributes);
             })?,
             ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
@@ -129,6 +139,7 @@ impl Filter {
         let is_outdated =
             !self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity)).is_empty();
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
+        identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups.retain(|name| self.keeps(&id, format!("group {name}")));
         identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
@@ -204,6 +215,19 @@ impl Filter {
         }
     }
 
+    /// The last value that an attribute was given, if that is not the `present` one.
+    fn latest(&mut self, scope: &str, present: Option<String>) -> Option<String> {
+        self.missing_denials(&format!("{scope}{LATEST_VALUE}"), Vec::from_iter(present)).pop()
+    }
+
+    fn redrive_allow_policy(&mut self, scope: &str, attributes: &mut Tags) {
+        let present = attributes.iter().find(|(name, _)| name == REDRIVE_ALLOW_POLICY).map(|(_, value)| value.clone());
+        if let Some(latest) = self.latest(scope, present) {
+            attributes.retain(|(name, _)| name != REDRIVE_ALLOW_POLICY);
+            attributes.push((REDRIVE_ALLOW_POLICY.into(), latest));
+        }
+    }
+
     fn policy_attribute(&mut self, scope: &str, attributes: &mut Tags) {
         let mut blocked: Vec<_> = blocked::sources(attributes).map(str::to_owned).collect();
         let missing = self.missing_denials(&format!("{scope} sources"), blocked.clone());
@@ -258,7 +282,9 @@ impl Filter {
 
     /// Whether a grant is not known to be withdrawn.
     fn is_current(&mut self, scope: &str, what: String) -> bool {
-        let is_withdrawn = self.imposed.is_withdrawn(scope, &statements::parse(&what));
+        let grant = statements::parse(&what);
+        let is_withdrawn =
+            self.imposed.is_withdrawn(scope, &grant) || self.is_late && self.imposed.is_partly_withdrawn(scope, &grant);
         self.seen.insert(Subject::Grant { scope: scope.into(), what });
         !is_withdrawn
     }

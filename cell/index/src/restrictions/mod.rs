@@ -67,10 +67,12 @@ pub enum ItemKind {
     AccessKey,
     Notifications,
     BucketTags,
-    /// The ACLs of all objects in a bucket. This kind and the following ones have no row, and can only be paused.
+    /// The ACLs of all objects in a bucket. This kind and the next two have no row, and can only be paused.
     ObjectAcls,
     ObjectTags,
     KeyDeletion,
+    /// An alias of a KMS key.
+    Alias,
 }
 
 impl Item {

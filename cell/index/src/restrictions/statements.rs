@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 const VERSION: &str = "2012-10-17";
 /// A condition that is never met.
 const NEVER: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
+const LISTS: [&str; 3] = ["Action", "Resource", "Principal"];
 
 pub struct Document {
     fields: Map<String, Value>,
@@ -63,9 +64,28 @@ pub fn parse(grant: &str) -> Value {
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
     let (Value::Object(wide), Value::Object(narrow)) = (wide, narrow) else { return wide == narrow };
     wide.iter().all(|(name, value)| {
-        let is_list = ["Action", "Resource", "Principal"].contains(&name.as_str());
+        let is_list = LISTS.contains(&name.as_str());
         narrow.get(name).is_some_and(|other| value == other || is_list && includes_values(value, other))
     })
+}
+
+/// Whether two statements differ only in their lists, and evidently allow something in common.
+pub fn overlaps(one: &Value, other: &Value) -> bool {
+    let (Value::Object(one), Value::Object(other)) = (one, other) else { return false };
+    one.len() == other.len()
+        && one.iter().all(|(name, value)| {
+            other
+                .get(name)
+                .is_some_and(|other| value == other || LISTS.contains(&name.as_str()) && share_value(value, other))
+        })
+}
+
+fn share_value(one: &Value, other: &Value) -> bool {
+    if let (Value::Object(one), Value::Object(other)) = (one, other) {
+        return one.iter().any(|(kind, values)| other.get(kind).is_some_and(|other| share_value(values, other)));
+    }
+    list(one).iter().any(|value| includes_values(other, value))
+        || list(other).iter().any(|value| includes_values(one, value))
 }
 
 fn includes_values(wide: &Value, narrow: &Value) -> bool {

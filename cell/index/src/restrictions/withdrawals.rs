@@ -1,6 +1,6 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
-use super::statements::{canonical, includes, parse};
+use super::statements::{canonical, includes, overlaps, parse};
 use bulkhead_model::restrictions::{Restrictions, Subject};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         }
 
         changes.push((removed.clone(), true));
-        for (what, _) in others().filter(|(_, other)| includes(&grant, other)) {
+        for (what, _) in others().filter(|(_, other)| includes(&grant, other) || overlaps(&grant, other)) {
             let rest = Subject::Remainder { scope: scope.clone(), withdrawn: withdrawn.clone(), what: (*what).clone() };
             changes.push((rest, true));
         }
@@ -82,6 +82,12 @@ impl Withdrawals {
     pub fn is_withdrawn(&self, scope: &str, grant: &Value) -> bool {
         self.of(scope)
             .any(|one| includes(&one.grant, grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
+    }
+
+    /// Whether a statement allows some of a withdrawn one, and was not kept at that time.
+    pub fn is_partly_withdrawn(&self, scope: &str, grant: &Value) -> bool {
+        self.of(scope)
+            .any(|one| overlaps(&one.grant, grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
     }
 
     /// The parts of withdrawn statements that are still allowed.

@@ -144,3 +144,19 @@ fn rewind_restores_withdrawn_access_only_on_request() {
     assert_eq!(record(&world).imposed().count(), 0);
     assert_eq!(restrictions::withdrawn(&world.store, account(1)).expect("memory"), []);
 }
+
+#[test]
+fn late_revocation_applies_to_a_statement_that_was_edited_since() {
+    const BOTH: &str = r#"{"Action":["s3:GetObject","s3:PutObject"],"Effect":"Allow","Resource":"*"}"#;
+    const EDITED: &str = r#"{"Action":["s3:PutObject","s3:GetObject","sqs:*"],"Effect":"Allow","Resource":"*"}"#;
+    let mut world = World::new();
+    set_statements(&mut world, &[BOTH]);
+    let mut copy = copy_of(&mut world);
+    set_statements(&mut world, &[GET]);
+    activate(&mut copy, Restrictions::default());
+    set_statements(&mut copy, &[EDITED]);
+
+    copy.must(Command::Restrict(account(1), RestrictCommand::Merge(record(&world))));
+
+    assert_eq!(statements(&copy), [GET]);
+}

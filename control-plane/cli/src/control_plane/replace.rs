@@ -59,11 +59,17 @@ impl ReplaceNode {
         };
         let (api, clock) = (settings.connect()?, Clock::system());
         let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
+        // A replacement that has removed the old node leaves an even number of voters, or has added the new one.
+        let is_mistyped = |Status { nodes, leader, .. }| {
+            leader.is_some() && nodes.len() % 2 == 1 && !nodes.contains(&old) && !nodes.contains(&new.node)
+        };
         // Retry, because only the leader can change the membership, and it makes one change at a time.
         let status: Status = loop {
             match api.send(membership::REPLACE_NODE.of(&old), &new).await {
                 Ok(status) => break status,
-                Err(error) if clock.now() >= deadline => return Err(error),
+                Err(error) if clock.now() >= deadline || api.call(membership::STATUS).await.is_ok_and(is_mistyped) => {
+                    return Err(error);
+                }
                 Err(_) => tokio::time::sleep(POLL_PAUSE).await,
             }
         };

@@ -1,5 +1,6 @@
 //! Checks the accounts of a recovered cell against the directory and their copies, and returns them to service.
 
+use super::copies;
 use crate::{
     accounts::plan::{deliver, restrictions},
     cell_client::CellError,
@@ -43,6 +44,8 @@ pub enum Verdict {
     Serve(Epoch),
     /// The account stays as it is. It belongs to another cell, or a move or the directory's recovery will activate it.
     Leave,
+    /// The directory does not know the account's epoch yet. Its recovery will serve the account.
+    Ahead,
     /// The account was moving here, and the index lacks some of it.
     IncompleteArrival(Move),
     /// A move out of the cell has switched, and must be finished.
@@ -90,7 +93,17 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
     let account = unchecked.account;
     let status = link(cx, cell, account).await?.status().await?;
     let view = cx.directory.view().await?;
-    let Some(record) = read::account(&view, account)? else { return Ok(Verdict::Leave) };
+    let record = read::account(&view, account)?;
+
+    if let Presence::Fenced { epoch } = status.presence
+        && read::is_on_hold(&view)?
+        && record.as_ref().is_none_or(|record| record.epoch < epoch)
+    {
+        let newer = copies::find_newer(cx, cell, unchecked, true).await?;
+        return Ok(newer.map_or(Verdict::Ahead, Verdict::Blocked));
+    }
+
+    let Some(record) = record else { return Ok(Verdict::Leave) };
     let running = read::moves::running(&view, account)?.map(|running| running.state);
     let (home, epoch) = running.as_ref().map_or((&record.cell, record.epoch), |running| running.home());
     let arrival = running.as_ref().filter(|running| matches!(running.step, Step::Switched { .. }));
@@ -111,24 +124,8 @@ pub async fn judge(cx: &Context, cell: &CellId, unchecked: &UncheckedAccount) ->
 
     // Positions in the feed can be compared only if the index has seen the account's last change of epoch.
     let has_current_feed = status.presence == Presence::Fenced { epoch: record.epoch };
-    for (other, copy) in read::moves::copies(&view, account)? {
-        let is_relevant = copy.state == CopyState::Following || !has_current_feed && copy.state == CopyState::Stale;
-        let Some(link) = cx.cells.link(&other, account).await?.filter(|_| is_relevant) else { continue };
-        let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
-        let finding = match link.status().await {
-            Ok(status) if is_comparable && status.read_to <= Some(unchecked.feed_end) => continue,
-            Ok(_) if is_comparable => "is newer than the recovered cell",
-            Ok(_) => "may be newer than the recovered cell",
-            Err(_) => "does not respond, and may be newer than the recovered cell",
-        };
-        let discard = match copy.standby {
-            Some(_) => format!("standby remove {account} {other}"),
-            None => format!("moves release {account} --force"),
-        };
-        return Ok(Verdict::Blocked(format!(
-            "its copy in cell {other} {finding}. To use that copy, run `bulkhead account failover {account} --to \
-             {other} --force`. To discard it, run `bulkhead account {discard}`"
-        )));
+    if let Some(why) = copies::find_newer(cx, cell, unchecked, has_current_feed).await? {
+        return Ok(Verdict::Blocked(why));
     }
 
     // All data of an account that was created here is newer than the index.
@@ -250,6 +247,18 @@ pub async fn keep_as_stale_copy(
     Ok(())
 }
 
+/// Applies the restrictions that the surviving index has missed.
+pub async fn restrict(
+    cx: &Context,
+    cell: &CellId,
+    account: AccountId,
+    recovery: &IndexRecovery,
+) -> Result<(), CheckError> {
+    copies::import_last_backup(cx, account).await?;
+    restrictions::record_loss(&cx.directory, account, recovery.last_change, recovery.at).await?;
+    Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)
+}
+
 /// Serves the account with the directory's restrictions, and makes its keys and bucket names agree with the directory.
 pub async fn serve(
     cx: &Context,
@@ -258,8 +267,7 @@ pub async fn serve(
     epoch: Epoch,
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
-    restrictions::record_loss(&cx.directory, account, recovery.last_change, recovery.at).await?;
-    restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?;
+    restrict(cx, cell, account, recovery).await?;
     let link = link(cx, cell, account).await?;
     let held_keys = match link.status().await?.presence {
         Presence::Absent { .. } => Vec::new(),

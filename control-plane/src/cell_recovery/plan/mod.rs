@@ -1,4 +1,5 @@
 //! The steps of a recovery that read the directory or call cells.
 
 pub mod accounts;
+mod copies;
 pub mod survivors;

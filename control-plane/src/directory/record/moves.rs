@@ -37,7 +37,7 @@ pub enum Purpose {
 pub struct CopyRecord {
     /// See [`bulkhead_moves::Presence::Copy`].
     pub began: Epoch,
-    /// When it is deleted, if the account's bytes are all found then.
+    /// When it is deleted, if the account's bytes are all found then. For a standby, the time of its removal.
     pub until: Timestamp,
     pub state: CopyState,
     /// Why the copy does not follow, or is not deleted.

@@ -80,10 +80,10 @@ pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Optio
     }
 }
 
-/// A kept copy that is past its time, and cannot be deleted.
+/// An expired copy or a removed standby that cannot be deleted.
 pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
     let trouble =
-        record.trouble.as_ref().filter(|_| record.standby.is_none() && record.until.plus(OPERATION_STUCK) < now)?;
+        record.trouble.as_ref().filter(|_| record.phase().is_none() && record.until.plus(OPERATION_STUCK) < now)?;
     let (subject, what) =
         (format!("copy of account {account} in {cell}"), format!("expired, but not deleted yet: {trouble}"));
     Some(warning(

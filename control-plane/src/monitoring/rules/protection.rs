@@ -95,9 +95,9 @@ pub fn backup_deadline(plan: &BackupPlan, record: &BackupRecord) -> Option<Times
 
 /// The time after which [`of_standby`] or [`super::of_copy`] reports this record, if ever.
 pub fn copy_deadline(account: AccountId, cell: &CellId, copy: &CopyRecord, is_drained: bool) -> Option<Timestamp> {
-    match copy.standby {
+    match copy.phase().and(copy.standby) {
         Some(_) if of_standby(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
-        Some(standby) => copy.phase().and(standby.in_sync).map(|in_sync| in_sync.at.plus(IN_SYNC_OLD)),
+        Some(standby) => standby.in_sync.map(|in_sync| in_sync.at.plus(IN_SYNC_OLD)),
         None => copy.trouble.as_ref().map(|_| copy.until.plus(OPERATION_STUCK)),
     }
 }

@@ -69,6 +69,9 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
         if set.format >= V13 && record.buckets > 0 {
             record_lost_replicas(set, account)?;
         }
+        if set.format >= V13 {
+            expire_kept_copies(set, account)?;
+        }
         leave(&mut home, &record);
         remove(set, account, &record)?;
         let (display_name, email, at) = (record.display_name, record.email, set.time());
@@ -79,6 +82,17 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
     set.note_operation(home.operation, done, OperationState::Running)?;
     set.reserve(&id, &home);
     Ok(Done::Ok)
+}
+
+/// These copies now stay until an operator uses or releases them, which `health` asks for once they have expired.
+fn expire_kept_copies(set: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
+    for (cell, mut copy) in read::moves::copies(set.view, account)? {
+        if copy.standby.is_none() {
+            copy.until = copy.until.min(set.time());
+            set.put_copy(account, &cell, Some(&copy))?;
+        }
+    }
+    Ok(())
 }
 
 /// The sources of the account's replicas must not wait for a restore, which may never come.

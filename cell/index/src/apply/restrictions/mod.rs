@@ -92,7 +92,8 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     });
     restrict_credentials(draft, account, &new)?;
 
-    let filter = filter_for(draft, account, &new)?;
+    let mut filter = filter_for(draft, account, &new)?;
+    filter.is_late = true;
     if filter.has_effect() {
         let rows = ItemRow::all(draft, account)?;
         restrict_rows(draft, &rows, filter)?;

@@ -14,13 +14,14 @@ use bulkhead_model::AccountId;
 use bulkhead_replica::{Family, StoreError};
 
 /// Policies and groups come before the identities that inherit from them.
-const OF_ACCOUNT: [(AccountTag, ItemKind); 8] = [
+const OF_ACCOUNT: [(AccountTag, ItemKind); 9] = [
     (AccountTag::Policy, ItemKind::Policy),
     (AccountTag::Group, ItemKind::Group),
     (AccountTag::User, ItemKind::User),
     (AccountTag::Role, ItemKind::Role),
     (AccountTag::Provider, ItemKind::Provider),
     (AccountTag::NamedKey, ItemKind::KmsKey),
+    (AccountTag::Alias, ItemKind::Alias),
     (AccountTag::Queue, ItemKind::Queue),
     (AccountTag::Topic, ItemKind::Topic),
 ];

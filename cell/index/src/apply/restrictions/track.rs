@@ -20,7 +20,7 @@ use crate::{
     record::Bucket,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand,
-        attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
+        attributes::{self, LATEST_VALUE, OF_PRINCIPAL, SESSION_DURATION},
         grants::Filter,
         withdrawals,
     },
@@ -223,7 +223,7 @@ fn changed_grants<'r>(
     changes.extend(withdrawals::between(&before.seen, &after.seen));
     if is_creation {
         changes.retain(|(subject, _)| {
-            [OF_PRINCIPAL, SESSION_DURATION].iter().all(|kind| attributes::key(subject, kind).is_none())
+            [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE].iter().all(|kind| attributes::key(subject, kind).is_none())
         });
     }
     Ok(changes)

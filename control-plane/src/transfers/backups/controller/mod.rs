@@ -13,6 +13,7 @@ use super::{
     plan::{history::Recorder, propose, target},
 };
 use crate::{
+    accounts::plan::restrictions,
     context::{Context, workers::Pool},
     directory::{DirectoryError, read},
     limits::backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DUE_LOOK, RESTORES_AT_ONCE},
@@ -194,6 +195,8 @@ async fn make(
     archive.check_conditional_writes().await?;
     let write = |chain| jobs::write(cx, (&archive, chain), source, known.clone()).boxed();
     let point = archive::backup::back_up(&archive, source, &write).await?;
+    // After a recovery, only the target may still know of a revocation.
+    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
     let held = cx.cells.restrictions(&source.link.cell, account).await?;
     let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?.merge(&held);
     archive.save_restrictions(account, &point.chain, &restrictions).await?;

@@ -2,13 +2,15 @@
 
 use super::propose;
 use crate::{
+    accounts::plan::restrictions,
     context::Context,
     directory::{format::V12, read},
     transfers::backups::{
-        archive::{Archive, BackupError, Note},
+        archive::{Archive, BackupError, Chain, Note},
         command::BackupCommand,
     },
 };
+use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{AccountId, FleetId};
 use bulkhead_replica::Reader;
 
@@ -68,4 +70,26 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
         propose(cx, command).await?;
     }
     Ok(())
+}
+
+/// The newest backup in the target, and its position in its cell's feed. A recovered directory may know neither
+/// of it nor of its restrictions, so those are imported.
+pub async fn last_backup(
+    cx: &Context,
+    target: BackupTarget,
+    account: AccountId,
+) -> Result<Option<(BackupPoint, Option<u64>)>, BackupError> {
+    let archive = Archive::open(target, &cx.env).await?;
+    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
+    for (name, _) in archive.chains(account).await?.into_iter().rev() {
+        let chain = Chain::load(&archive, account, name).await?;
+        if let Some(damage) = &chain.damage {
+            return Err(damage.clone());
+        }
+        if let Some(point) = chain.points().pop() {
+            let position = chain.summaries[point.index as usize].0.read_to();
+            return Ok(Some((point, position)));
+        }
+    }
+    Ok(None)
 }

@@ -1,20 +1,16 @@
 //! Compares a copy with the account's last backup before a failover that leaves changes behind.
 
 use crate::{
-    accounts::plan::restrictions,
     context::Context,
     directory::{read, rules::cell::time},
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
     transfers::{
-        backups::{
-            self,
-            archive::{Archive, BackupError, Chain},
-        },
+        backups::{self, plan::target::last_backup},
         moves,
     },
 };
-use bulkhead_api::{BackupPoint, BackupTarget};
+
 use bulkhead_model::{AccountId, CellId};
 
 /// Refuses the failover if the backup may have changes from `home` that the copy in `to` lacks. If the failover is
@@ -63,26 +59,4 @@ pub(super) async fn compare(
          the cell off, and restore the backup"
     );
     Err(super::copies::refused(account, why))
-}
-
-/// The newest backup in the target, and its position in its cell's feed. A recovered directory may know neither
-/// of it nor of its restrictions, so those are imported.
-async fn last_backup(
-    cx: &Context,
-    target: BackupTarget,
-    account: AccountId,
-) -> Result<Option<(BackupPoint, Option<u64>)>, BackupError> {
-    let archive = Archive::open(target, &cx.env).await?;
-    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
-    for (name, _) in archive.chains(account).await?.into_iter().rev() {
-        let chain = Chain::load(&archive, account, name).await?;
-        if let Some(damage) = &chain.damage {
-            return Err(damage.clone());
-        }
-        if let Some(point) = chain.points().pop() {
-            let position = chain.summaries[point.index as usize].0.read_to();
-            return Ok(Some((point, position)));
-        }
-    }
-    Ok(None)
 }

@@ -13,7 +13,7 @@ use crate::{
     },
     transfers::moves::plan::pace,
 };
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bulkhead_moves::{
     Link, Presence,
     call::{Call, Failure},
@@ -63,7 +63,8 @@ pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failur
 
 /// The cell that a copy was following, if that cell has lost the account and its unsent writes were not saved.
 ///
-/// A standby that an operator has removed does not count. Any other unwanted copy does, because a failover marks the target of a running move as unwanted.
+/// A standby that an operator has removed since then does not count. Any other unwanted copy does, because
+/// a failover marks the target of a running move as unwanted.
 fn missing_source(
     view: &dyn Reader,
     copy: &Link,
@@ -71,11 +72,17 @@ fn missing_source(
     follows: Option<CellId>,
     home: &CellId,
 ) -> Result<Option<CellId>, StoreError> {
-    let record = read::moves::copy(view, copy.account, &copy.cell)?;
-    if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
+    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let written_off_at = read::written_off(view, copy.account)?.map(|record| record.at);
+    let lost_at = written_off_at.max(last.as_ref().map(|(_, record)| record.at));
+    if let Some(record) = read::moves::copy(view, copy.account, &copy.cell)?
+ && record.standby.is_some() && record.state == CopyState::Unwanted
+ // Before format 13, the time of the removal was not recorded.
+ && (record.until == Timestamp::default() || Some(record.until) > lost_at)
+    {
         return Ok(None);
     }
-    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+
     if let Some((from, record)) = last.filter(|(_, record)| record.to == *home && began <= record.epoch) {
         return Ok(Some(from).filter(|from| record.unsent.is_none() && *from != copy.cell));
     }

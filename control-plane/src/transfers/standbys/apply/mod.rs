@@ -180,7 +180,8 @@ fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
             ),
         );
     }
-    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
+    let until = if set.format >= V13 { set.time() } else { copy.until };
+    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, until, trouble: None, ..copy }))?;
     Ok(Done::Ok)
 }
 

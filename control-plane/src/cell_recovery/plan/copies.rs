@@ -1,0 +1,105 @@
+//! Looks for copies and backups of an account that are newer than a recovered cell.
+
+use crate::{
+    cell_client::CellError,
+    context::Context,
+    directory::{
+        DirectoryError, read,
+        record::moves::{CopyRecord, CopyState},
+    },
+    limits::CELL_CALL_DEADLINE,
+    transfers::backups::{self, command::BackupCommand},
+};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
+use bulkhead_moves::{Presence, call};
+use bulkhead_replica::{Reader, StoreError};
+
+/// Returns why the account must wait for an operator, if one of its copies may be newer.
+pub(super) async fn find_newer(
+    cx: &Context,
+    cell: &CellId,
+    unchecked: &UncheckedAccount,
+    has_current_feed: bool,
+) -> Result<Option<String>, CellError> {
+    let account = unchecked.account;
+    let others = candidates(&cx.directory.view().await?, unchecked, has_current_feed).map_err(DirectoryError::from)?;
+    for (other, record) in others {
+        let Some(link) = cx.cells.link(&other, account).await?.filter(|_| other != *cell) else { continue };
+        let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
+        let finding = match link.status().await {
+            Ok(status) if record.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
+            Ok(status) if is_comparable && status.read_to <= Some(unchecked.feed_end) => continue,
+            Ok(_) if is_comparable => "is newer than the recovered cell",
+            Ok(_) => "may be newer than the recovered cell",
+            Err(_) => "does not respond, and may be newer than the recovered cell",
+        };
+
+        let discard = match record.map(|record| record.standby) {
+            Some(Some(_)) => format!("standby remove {account} {other}"),
+            Some(None) => format!("moves release {account} --force"),
+            None => {
+                return Ok(Some(format!(
+                    "its copy in cell {other} {finding}. Start that cell and try again, or write it off if it is lost"
+                )));
+            }
+        };
+        return Ok(Some(format!(
+            "its copy in cell {other} {finding}. To use that copy, run `bulkhead account failover {account} --to \
+             {other} --force`. To discard it, run `bulkhead account {discard}`"
+        )));
+    }
+    Ok(None)
+}
+
+/// The cells that may have a newer copy. A directory on hold may have no record of some of the feed's followers.
+fn candidates(
+    view: &dyn Reader,
+    unchecked: &UncheckedAccount,
+    has_current_feed: bool,
+) -> Result<Vec<(CellId, Option<CopyRecord>)>, StoreError> {
+    let mut all = Vec::new();
+    for (cell, record) in read::moves::copies(view, unchecked.account)? {
+        if record.state == CopyState::Following || !has_current_feed && record.state == CopyState::Stale {
+            all.push((cell, Some(record)));
+        }
+    }
+
+    if read::is_on_hold(view)? && read::moves::running(view, unchecked.account)?.is_none() {
+        for (cell, _) in read::cells(view)? {
+            if unchecked.followers.contains(&call::follower(&cell))
+                && read::moves::copy(view, unchecked.account, &cell)?.is_none()
+            {
+                all.push((cell, None));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Tells a directory on hold about the account's last backup and its restrictions. If the target cannot be read,
+/// the next backup imports the restrictions.
+pub(super) async fn import_last_backup(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
+    let view = cx.directory.view().await?;
+    let is_on_hold = read::is_on_hold(&view)?;
+    let Some(target) = read::backups::plan(&view)?.target.filter(|_| is_on_hold) else { return Ok(()) };
+    drop(view);
+
+    let stored =
+        tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))
+            .await;
+    match stored {
+        Ok(Ok(Some((point, _)))) => {
+            // No backup was due at this time, so the schedule does not change.
+            let never = Timestamp::default();
+            backups::plan::propose(
+                cx,
+                BackupCommand::NoteBackup { account, seen: never, ended: Ok(point), next: never },
+            )
+            .await?;
+        }
+        Ok(Ok(None)) => {}
+        Ok(Err(error)) => tracing::warn!(%account, %error, "cannot read the account's last backup"),
+        Err(_) => tracing::warn!(%account, "timed out reading the account's last backup"),
+    }
+    Ok(())
+}

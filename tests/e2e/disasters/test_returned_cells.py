@@ -1,0 +1,87 @@
+"""The nodes of a written-off cell start again."""
+
+
+import pytest
+from support.cell_endpoints import clients
+from support.disasters import (
+    PoweredOffCell,
+    back_up,
+    health,
+    write_off,
+)
+from support.errors import outcome
+from support.fleet import DEADLINE_SECONDS, read, wait
+from support.identities import accounts_in_two_cells, create_user
+from support.policies import allow, policy
+from support.unsent import merge
+
+
+@pytest.mark.release
+def test_written_off_cell_that_starts_again_serves_nothing_and_has_its_writes_saved(fleet):
+    account, neighbour = accounts_in_two_cells(fleet)
+    account.bucket("data")
+    account.bucket("deleted")
+    back_up(fleet, account)
+    unsent = account.fill("data", 2)
+    home = account.cell()
+    old_endpoint = clients(account, home)[0]
+    fleet.control_plane("stop")
+    account.s3.delete_bucket(Bucket="deleted")
+    machines = PoweredOffCell(fleet, home)
+    fleet.control_plane("start")
+    write_off(fleet, home)
+    fleet.run("backup", "restore", account.id, "--yes")
+    fleet.control_plane("stop")
+    fleet.run("node", "stop", "router-1")
+
+    with machines.powered_on():
+        wait("the old cell's leader", machines.is_ready)
+        assert read(old_endpoint, "data", "k") == "ServiceUnavailable"
+        fleet.control_plane("start")
+        fleet.run("node", "start", "router-1")
+
+        wait("the report", lambda: "its nodes are running" in health(fleet))
+        assert outcome(neighbour.s3.create_bucket, Bucket="deleted") == "BucketAlreadyExists"
+        account.assert_holds("deleted", {})
+        wait("the end of the rescue", lambda: "its writes have been saved" in health(fleet))
+
+    wait("the request to merge them", lambda: f"account unsent {account.id}" in health(fleet))
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", unsent)
+    wait("the end of that request", lambda: "account unsent" not in health(fleet))
+
+
+@pytest.mark.release
+def test_returned_cell_keeps_an_account_without_a_backup_until_it_is_given_up(fleet, account):
+    home = account.cell()
+    assert "not been written off" in fleet.fails("cell", "write-off", home, "--discard-writes", "--yes")
+    machines = PoweredOffCell(fleet, home)
+    write_off(fleet, home)
+
+    with machines.powered_on():
+        wait("the reason", lambda: "copy it out of this cell" in health(fleet))
+        fleet.run("cell", "write-off", home, "--discard-writes", "--yes")
+        wait("the end of the rescue", lambda: "saved or given up" in health(fleet))
+
+
+def test_account_without_a_backup_is_brought_back_from_its_returned_cell(fleet):
+    account, neighbour = accounts_in_two_cells(fleet)
+    account.bucket("data")
+    bodies = account.fill("data", 2)
+    user = create_user(account, "reader", policy(allow()))
+    home = account.cell()
+    machines = PoweredOffCell(fleet, home)
+    fleet.run("account", "suspend", account.id, check=False)
+    write_off(fleet, home)
+
+    with machines.powered_on():
+        wait("the advice", lambda: f"account standby add {account.id}" in health(fleet))
+        assert outcome(neighbour.s3.create_bucket, Bucket="data") == "BucketAlreadyExists"
+        fleet.run("account", "standby", "add", account.id, "--to", neighbour.cell(), "--wait", DEADLINE_SECONDS)
+        fleet.run("account", "failover", account.id, "--yes")
+        wait("the end of the rescue", lambda: "its writes have been saved" in health(fleet))
+
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+    fleet.run("account", "resume", account.id)
+    account.assert_holds("data", bodies)
+    user.assert_holds("data", bodies)
