@@ -85,6 +85,7 @@ async fn shown(fleet: &Fleet, line: &str) -> String {
 async fn check(fleet: &Fleet, event: &Event, record: &str, holds: bool) {
     if !oracle::is_operator_record_lost(fleet, event, &[record]).await {
         fleet.require(holds, Rule::StaysRevoked, || format!("`{}` was undone", event.subject));
+        oracle::check_second_record(fleet, event, async || oracle::is_in_cells(fleet, &[record]).await).await;
         if fleet.history().since(event.ended, 0, &["recover"]) {
             fleet.count(CHECKED_AFTER_RECOVERY.into());
         }

@@ -121,6 +121,7 @@ impl Feature for Revocations {
             {
                 let is_refused = !reply.text().contains("NoSuchKey");
                 fleet.require(is_refused, Rule::StaysRevoked, || format!("{name} works again: {reply}"));
+                oracle::check_second_record(fleet, done, async || oracle::is_in_directory(fleet, &marker).await).await;
                 if fleet.history().setbacks(ACCOUNT).next().is_some() {
                     fleet.count(CHECKED_AFTER_SETBACK.into());
                 }

@@ -38,22 +38,39 @@ fn was_last_copy_lost(history: &History, change: &Event, parts: &[&str]) -> bool
 
 /// Rule 2 for a tenant, whose cell makes the first record. Only records of the revocation contain `marker`.
 pub async fn is_tenant_record_lost(fleet: &Fleet, revocation: &Event, marker: &str) -> bool {
+    !is_in_directory(fleet, marker).await && was_last_copy_lost(&fleet.history(), revocation, &[marker])
+}
+
+pub async fn is_in_directory(fleet: &Fleet, marker: &str) -> bool {
     let text = marker.to_owned();
-    let is_in_directory = fleet.world.with(move |world| {
+    let is_on_all_disks = fleet.world.with(move |world| {
         world.hosts.values().all(|host| match &host.program {
             Program::ControlPlane(_, disk, _) => disk.contains(text.as_bytes()),
             Program::Node(_) | Program::Router(_) | Program::Worker(_) => true,
         })
     });
-    !is_in_directory.await && was_last_copy_lost(&fleet.history(), revocation, &[marker])
+    is_on_all_disks.await
+}
+
+pub async fn is_in_cells(fleet: &Fleet, parts: &[&str]) -> bool {
+    fleet.world.with(|world| Inventory::of(world, |_| true)).await.has(parts)
+}
+
+/// Rule 2 would excuse a fleet that never makes a second record, so runs that destroy nothing must have one.
+pub async fn check_second_record(fleet: &Fleet, revocation: &Event, exists: impl AsyncFn() -> bool) {
+    if !fleet.history().lost.is_empty() || !fleet.history().at_recoveries.is_empty() {
+        return;
+    }
+    let found = fleet.eventually(async || exists().await.then_some(()).ok_or_else(String::new)).await;
+    fleet.require(found.is_ok(), Rule::StaysRevoked, || format!("`{}` has only one record", revocation.subject));
 }
 
 /// Rule 2 for the operator, for whom the directory makes the first record.
 pub async fn is_operator_record_lost(fleet: &Fleet, revocation: &Event, parts: &[&str]) -> bool {
-    let now = fleet.world.with(|world| Inventory::of(world, |_| true)).await;
+    let is_recorded = is_in_cells(fleet, parts).await;
     let history = fleet.history();
     let mut recoveries = history.at_recoveries.iter().filter(|(at, _)| *at >= revocation.began);
-    let is_lost_with_cell = !now.has(parts) && history.has_lost_cell_since(revocation);
+    let is_lost_with_cell = !is_recorded && history.has_lost_cell_since(revocation);
     recoveries.any(|(_, cells)| !cells.has(parts) || is_lost_with_cell)
 }
 
