@@ -188,6 +188,10 @@ async fn check(fleet: &Fleet, object: &Object, prospect: Prospect) -> Result<(),
 }
 
 async fn check_chunks_are_kept(fleet: &Fleet, object: &Object, remains: &Remains) {
+    // Only a census that starts after the old upload epochs have closed could free the chunks.
+    fleet.jump(26 * 60 * MINUTE).await;
+    fleet.sleep(5_000).await;
+
     let stores =
         fleet.world.with(|world| Vec::from_iter(world.hosts.keys().filter_map(|host| world.stores(*host)))).await;
     for chunk in object.chunks.intersection(&remains.intact) {
