@@ -34,6 +34,20 @@ fn a_final_refusal_stays_even_when_the_reason_is_gone() {
 }
 
 #[test]
+fn retry_after_a_failed_precondition_is_refused_again() {
+    let mut world = World::new();
+    let bucket = world.bucket("b", 1);
+    let condition = Condition { if_match: None, if_none_match: Some(EtagMatch::Any) };
+    let command = Command::PutObject(PutObject { condition, ..world.small(bucket, "k", 1, 3) });
+    assert!(world.run_as(7, command.clone()).is_ok());
+    assert_eq!(world.run_as(8, command.clone()), Err(Refusal::PreconditionFailed));
+
+    let before = world.store.clone();
+    assert_eq!(world.run_as(8, command), Err(Refusal::PreconditionFailed));
+    assert_eq!(world.store, before);
+}
+
+#[test]
 fn a_refusal_that_another_attempt_may_turn_is_not_recorded() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
