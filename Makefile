@@ -80,7 +80,7 @@ release-sim: needs ## run the Rust tests with more seeds for the simulations and
 
 release-drills: chaos crash partition corrupt wipe runbooks ## run the fault drills at their full length
 
-mutants: needs ## plant each bug of tests/mutants/list in a copy of the tree; the named test must catch it
+mutants: needs ## compile the bugs of tests/mutants/list into a copy of the tree; the named test must catch each
 	@tests/mutants/run
 
 verify: verify-rust verify-scripts terraform ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
@@ -93,7 +93,7 @@ verify-rust: needs
 
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
-	@for bug in tests/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
+	@tests/mutants/run --check
 
 terraform: ## check and test the Terraform modules with AWS mocked; part of verify
 	@$(STAGE) .ci/no-skips .ci/terraform

@@ -25,6 +25,8 @@ const FOUND: &str = include_str!("found.txt");
 /// Short runs for the required counts that few seeds reach, in the same format.
 const RARE: &str = include_str!("rare.txt");
 const COUNTS: &str = "COUNTS ";
+/// The only environment variables that a run sees. The second selects a planted bug in the build of `make mutants`.
+const INHERITED: [&str; 2] = ["SIM_LOG", "BULKHEAD_MUTANT"];
 
 type Counts = BTreeMap<String, u64>;
 
@@ -98,7 +100,7 @@ impl Run {
         let run = || {
             let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
             let mut command = Command::new(std::env::current_exe()?);
-            command.env_clear().envs(std::env::var("SIM_LOG").map(|filter| ("SIM_LOG", filter)));
+            command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
             command.args(["fleet", "here"]).args(self.to_string().split(' ')).current_dir(&directory).output()
         };
         let ran = run().map_err(|error| format!("seed {} cannot be started: {error}", self.seed))?;
