@@ -1,6 +1,6 @@
 //! Calls that recover a cell after it has lost most of its voters.
 
-use super::{CellError, Cells};
+use super::{CellError, Cells, restrictions::if_supported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{AccountDocument, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
@@ -24,7 +24,7 @@ impl Cells {
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {
-        self.on_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await
+        if_supported(self.on_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
     }
 
     pub async fn unchecked_accounts(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {

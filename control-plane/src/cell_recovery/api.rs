@@ -102,7 +102,7 @@ async fn accept(State(cx): State<Context>, Id(id): Id<CellId>, Body(account): Bo
     let Verdict::Incomplete(epoch) = verdict else { return Err(refusal()) };
 
     audit(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
-    accounts::serve(&cx, &id, account, epoch, &recovery).await.map_err(Failure::unavailable)?;
+    accounts::serve(&cx, &id, unchecked, epoch, &recovery).await.map_err(Failure::unavailable)?;
     Ok(Json(account))
 }
 

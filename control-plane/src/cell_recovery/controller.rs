@@ -89,8 +89,8 @@ async fn check(
         }
         Verdict::Departed(epoch) => accounts::keep_as_stale_copy(cx, cell, unchecked.account, epoch).await?,
         Verdict::Leave => {}
-        Verdict::Ahead => accounts::restrict(cx, cell, unchecked.account, recovery).await?,
-        Verdict::Serve(epoch) => accounts::serve(cx, cell, unchecked.account, epoch, recovery).await?,
+        Verdict::Ahead => accounts::restrict(cx, cell, &unchecked, recovery).await?,
+        Verdict::Serve(epoch) => accounts::serve(cx, cell, &unchecked, epoch, recovery).await?,
     }
     cx.cells.mark_checked(cell, unchecked.account).await?;
     Ok(true)

@@ -3,7 +3,7 @@
 //! The directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines them. A
 //! missing entry says nothing, so it never lifts a restriction. All formats in this module are frozen.
 
-use crate::{AccessKeyId, Epoch, Timestamp};
+use crate::{AccessKeyId, CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -65,9 +65,20 @@ pub enum Subject {
     },
     /// The account may have lost the replicas that it had received from this time on.
     LostReplicas(Timestamp),
+    /// The account lacks the changes from this position on in the feed of `cell`, or of an unknown cell. A copy that has
+    /// read further must not be deleted.
+    LostChanges {
+        cell: Option<CellId>,
+        position: u64,
+    },
 }
 
 impl Subject {
+    /// Whether the entry records a loss of data, and withdraws no access.
+    pub fn is_loss(&self) -> bool {
+        matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })
+    }
+
     fn is_session(&self) -> bool {
         matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
     }
@@ -77,7 +88,9 @@ impl Subject {
         match self {
             Self::Suspension | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
-            Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) => Some(ENTRY_BYTES),
+            Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
+                Some(ENTRY_BYTES)
+            }
             // Only operators change root keys.
             Self::DisabledKey(key) if key.account().is_none() => None,
             Self::DisabledKey(_) | Self::DeletedKey(_) | Self::RoleSessions(_) | Self::Token(_) => Some(ENTRY_BYTES),
@@ -138,7 +151,7 @@ impl Restrictions {
 
     /// The time of the latest restriction.
     pub fn latest(&self) -> Timestamp {
-        let revocations = self.entries().filter(|(subject, _)| !matches!(subject, Subject::LostReplicas(_)));
+        let revocations = self.entries().filter(|(subject, _)| !subject.is_loss());
         revocations.map(|(_, entry)| entry.imposed).max().unwrap_or_default()
     }
 

@@ -1,9 +1,9 @@
 """A cell is recovered from a node that has missed a move or a switchover."""
 
 import pytest
-from support.disasters import back_up, recover_directory_on_hold, snapshot
+from support.disasters import back_up, health, recover_directory_on_hold, snapshot
 from support.errors import DENIED, outcome
-from support.fleet import FAR, moment, read, wait
+from support.fleet import FAR, moment, one_cell, read, wait
 from support.identities import create_user, with_key
 from support.policies import allow, policy
 from support.processes import processes
@@ -244,3 +244,22 @@ def test_backup_that_is_newer_than_the_index_and_the_directory_is_listed_and_its
 
     wait("the account", account.s3.list_buckets)
     assert outcome(user.s3.list_buckets) == DENIED
+
+
+@pytest.mark.release
+@one_cell
+def test_standby_that_neither_the_index_nor_the_directory_knew_is_kept_when_it_returns(fleet, account, bodies):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    older = snapshot(fleet)
+    wait_until_applied(fleet, "c1")
+    fleet.run("node", "stop", "c1-3")
+    wait("a write that the node misses", lambda: account.fill("data", 1, prefix="missed"))
+    fleet.standby(account)
+    fleet.nodes("kill", "c3")
+    recover_directory_without(fleet, "c1", older)
+    fleet.run("cell", "recover", "c1", "--yes")
+
+    fleet.nodes("start", "c3")
+
+    wait("the refusal to rebuild it", lambda: "never reached" in health(fleet))
+    wait("its objects", lambda: fleet.objects("c3") == len(bodies) + 1)

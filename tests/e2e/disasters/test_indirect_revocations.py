@@ -243,6 +243,7 @@ def test_paths_tested_aliases_and_redrive_permissions_survive_a_restore(fleet, a
     iam, kms, sqs = map(account.client, ("iam", "kms", "sqs"))
     key = kms.create_key()["KeyMetadata"]["KeyId"]
     kms.create_alias(AliasName="alias/open", TargetKeyId=key)
+    renamed = kms.create_key()["KeyMetadata"]["KeyId"]
     by_alias = {"ForAnyValue:StringEquals": {"kms:ResourceAliases": "alias/open"}}
     user = create_user(account, "moved", policy(allow("kms:*", Condition=by_alias)))
     url = sqs.create_queue(QueueName="dead")["QueueUrl"]
@@ -250,6 +251,7 @@ def test_paths_tested_aliases_and_redrive_permissions_survive_a_restore(fleet, a
     assert outcome(user.client("kms").describe_key, KeyId=key) == OK
     back_up(fleet, account)
     kms.delete_alias(AliasName="alias/open")
+    kms.create_alias(AliasName="alias/closed", TargetKeyId=renamed)
     iam.update_user(UserName="moved", NewPath="/former/")
     sqs.set_queue_attributes(QueueUrl=url, Attributes=closed)
     fetch_restrictions(fleet, account)
@@ -259,5 +261,22 @@ def test_paths_tested_aliases_and_redrive_permissions_survive_a_restore(fleet, a
 
     wait("the account", account.s3.list_buckets)
     assert DENIED in outcome(user.client("kms").describe_key, KeyId=key)
+    assert not kms.describe_key(KeyId=renamed)["KeyMetadata"]["Enabled"]
     assert iam.get_user(UserName="moved")["User"]["Path"] == "/former/"
     assert sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(closed))["Attributes"] == closed
+
+
+@one_cell
+def test_users_that_had_left_the_reach_of_a_delegate_lose_their_permissions_in_a_rewind(fleet, account):
+    iam = account.client("iam")
+    is_protected = {"StringEquals": {"aws:ResourceTag/protected": "yes"}}
+    create_user(account, "delegate", policy(allow("iam:*", "arn:aws:iam::*:user/temp-*"), deny_if("*", is_protected)))
+    users = [create_user(account, f"temp-{name}", policy(allow())) for name in ("renamed", "tagged", "unchanged")]
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    iam.update_user(UserName="temp-renamed", NewUserName="permanent")
+    iam.tag_user(UserName="temp-tagged", Tags=tags(protected="yes"))
+
+    fleet.run("account", "rewind", account.id, "--at", before, "--yes")
+
+    assert [outcome(user.s3.list_buckets) for user in users] == [DENIED, DENIED, OK]

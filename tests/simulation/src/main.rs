@@ -117,15 +117,8 @@ fn said(seed: u64, running: Child) -> Result<String, String> {
     ))
 }
 
-/// The seeds of a range. `SIM_START` comes first if it is one of them.
-fn seed_order(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let seeds = first..first + count;
-    let start = std::env::var("SIM_START").ok().and_then(|seed| seed.parse().ok()).filter(|seed| seeds.contains(seed));
-    start.into_iter().chain(seeds.filter(move |seed| Some(*seed) != start))
-}
-
 fn seeds(first: u64, count: u64) -> Result<(), String> {
-    totals(&seed_order(first, count).collect::<Vec<_>>()).map(drop)
+    totals(&(first..first + count).collect::<Vec<_>>()).map(drop)
 }
 
 /// Runs seeds until one fails, and adds up their figures.

@@ -33,3 +33,9 @@ pub fn key(subject: &Subject, kind: &str) -> Option<String> {
     let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
     what.split('=').next().filter(|_| scope.ends_with(kind)).map(str::to_ascii_lowercase)
 }
+
+/// Whether a policy, given in lower case, may depend on the attribute with this key. An identity can be the resource
+/// of a request as well as its principal.
+pub fn is_tested(key: &str, policy: &str) -> bool {
+    policy.contains(key.trim_start_matches("principal")) || key == "aws:username" && policy.contains("\"iam:")
+}

@@ -31,6 +31,7 @@ use std::collections::BTreeSet;
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
+const ALIAS: &str = "kms:ResourceAliases=";
 const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
@@ -87,11 +88,16 @@ impl Filter {
             })?,
             ItemKind::Alias => {
                 let Alias { name, key, .. } = format::decode(&stored)?;
-                let is_current =
-                    self.is_current(&format!("key {key}{OF_RESOURCE}"), format!("kms:ResourceAliases={name}"));
+                let scope = format!("key {key}{OF_RESOURCE}");
+                let what = format!("{ALIAS}{name}");
+                self.seen.insert(Subject::Denial { scope: scope.clone(), what: what.clone() });
+                let is_current = self.is_current(&scope, what);
                 return Ok(value.filter(|_| is_current));
             }
-            ItemKind::KmsKey => edit(&stored, |key| self.kms_key(key))?,
+            ItemKind::KmsKey => {
+                let lacks_alias = self.lacks_alias(rows, account, &format::decode(&stored)?)?;
+                edit(&stored, |key| self.kms_key(key, lacks_alias))?
+            }
             ItemKind::Queue if item.is_webhook() => {
                 return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
             }
@@ -167,11 +173,23 @@ impl Filter {
         Ok(identity)
     }
 
-    fn kms_key(&mut self, key: &mut NamedKey) {
+    /// Whether the key has since been given an alias, which a `Deny` statement may test.
+    fn lacks_alias(&self, rows: &impl Rows, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
+        let scope = format!("key {}{OF_RESOURCE}", key.id);
+        for name in self.imposed.denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS)) {
+            if rows.row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key != key.id) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn kms_key(&mut self, key: &mut NamedKey, lacks_alias: bool) {
         let scope = format!("key {}", key.id);
         self.tags(&scope, &mut key.tags);
         self.required_policy(&scope, &mut key.policy);
-        if self.block(&scope, "use", key.state != KeyState::Enabled) && key.state == KeyState::Enabled {
+        let is_blocked = self.block(&scope, "use", key.state != KeyState::Enabled);
+        if (is_blocked || lacks_alias) && key.state == KeyState::Enabled {
             key.state = KeyState::Disabled;
         }
     }

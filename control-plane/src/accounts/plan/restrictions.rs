@@ -66,17 +66,48 @@ pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, c
     Ok(())
 }
 
-/// Has the sources of an account's replicas repeat what they have delivered `since` a time.
+/// The point from which an account lacks changes.
+pub struct Loss {
+    pub since: Timestamp,
+    /// The cell whose feed has the `position`, if it is known.
+    pub cell: Option<CellId>,
+    pub position: u64,
+}
+
+/// Has the sources of the account's replicas repeat their deliveries, and protects the copies that are further ahead.
 pub async fn record_loss(
     directory: &Directory,
     account: AccountId,
-    since: Timestamp,
+    Loss { since, cell, position }: Loss,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
     if directory.replica().version() >= V13 {
         let mut restrictions = Restrictions::default();
         restrictions.impose(Subject::LostReplicas(since), now);
+        restrictions.impose(Subject::LostChanges { cell, position }, now);
         directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery: false }).await?;
+    }
+    Ok(())
+}
+
+/// Records that all unsent writes of the `deposed` cell have been saved.
+pub async fn record_rescue(
+    directory: &Directory,
+    cells: &Cells,
+    account: AccountId,
+    deposed: &CellId,
+) -> Result<(), CellError> {
+    let known = read::restrictions(&directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+    let mut lifted = known.clone();
+    for subject in known.imposed() {
+        if matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == deposed) {
+            lifted.lift(subject.clone());
+        }
+    }
+
+    // A recovered cell may have lost writes that it had sent to another copy.
+    if lifted != known && cells.latest_recovery(deposed).await?.is_none() {
+        import(directory, account, None, &lifted).await?;
     }
     Ok(())
 }

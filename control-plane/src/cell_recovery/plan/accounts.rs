@@ -251,11 +251,14 @@ pub async fn keep_as_stale_copy(
 pub async fn restrict(
     cx: &Context,
     cell: &CellId,
-    account: AccountId,
+    unchecked: &UncheckedAccount,
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
+    let account = unchecked.account;
     copies::import_last_backup(cx, account).await?;
-    restrictions::record_loss(&cx.directory, account, recovery.last_change, recovery.at).await?;
+    let loss =
+        restrictions::Loss { since: recovery.last_change, cell: Some(cell.clone()), position: unchecked.feed_end };
+    restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
     Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)
 }
 
@@ -263,11 +266,12 @@ pub async fn restrict(
 pub async fn serve(
     cx: &Context,
     cell: &CellId,
-    account: AccountId,
+    unchecked: &UncheckedAccount,
     epoch: Epoch,
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
-    restrict(cx, cell, account, recovery).await?;
+    let account = unchecked.account;
+    restrict(cx, cell, unchecked, recovery).await?;
     let link = link(cx, cell, account).await?;
     let held_keys = match link.status().await?.presence {
         Presence::Absent { .. } => Vec::new(),

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cases::{is_long_run, select},
-    entropy, number, seed_order,
+    entropy, number,
 };
 use parking_lot::Mutex;
 use std::{
@@ -175,7 +175,7 @@ fn all(runs: &[Run]) -> Result<Counts, String> {
 /// One that has every incident must, together with [`RARE`], have applied every rule.
 pub fn seeds(first: u64, count: u64) -> Result<(), String> {
     let has_all_incidents = first < disasters::FIRST_SEED && count >= plan::seeds_for_all_incidents();
-    let mut runs: Vec<_> = seed_order(first, count).map(Run::of).collect();
+    let mut runs: Vec<_> = (first..first + count).map(Run::of).collect();
     if has_all_incidents {
         runs.extend(parse_runs(RARE.lines())?);
     }

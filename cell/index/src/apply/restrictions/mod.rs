@@ -112,7 +112,7 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
     let mut untested = untested_keys(draft, account, restrictions.imposed().filter_map(key).collect())?;
     for subject in restrictions.imposed().filter(|subject| key(subject).is_none()) {
         if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject {
-            untested.retain(|key| !what.to_ascii_lowercase().contains(key));
+            untested.retain(|key| !attributes::is_tested(key, &what.to_ascii_lowercase()));
         }
     }
     Ok(Filter::new(&restrictions.clone().filter(|subject, _| key(subject).is_none_or(|key| !untested.contains(&key)))))
@@ -128,7 +128,7 @@ fn untested_keys(
         for row in ItemRow::all(draft, account)? {
             let text =
                 String::from_utf8_lossy(&draft.now(row.family, &row.key)?.unwrap_or_default()).to_ascii_lowercase();
-            keys.retain(|key| !text.contains(key));
+            keys.retain(|key| !attributes::is_tested(key, &text));
         }
     }
     Ok(keys)

@@ -50,13 +50,16 @@ pub(super) fn newly_tested_tags(
             statements += &what.to_ascii_lowercase();
         }
     }
-    if !statements.contains("tag/") {
+    if !statements.contains("tag/") && !statements.contains("aliases") {
         return Ok(Vec::new());
     }
 
     let mut current = Filter::default();
     for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
-        if matches!(item.kind, ItemKind::BucketTags | ItemKind::Queue | ItemKind::Topic | ItemKind::KmsKey) {
+        if matches!(
+            item.kind,
+            ItemKind::BucketTags | ItemKind::Queue | ItemKind::Topic | ItemKind::KmsKey | ItemKind::Alias
+        ) {
             current.apply(draft, account, &item, draft.now(family, &key)?)?;
         }
     }

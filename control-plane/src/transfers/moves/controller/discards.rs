@@ -3,20 +3,17 @@
 //!
 //! A missing directory record is not proof. Without proof the copy is kept, and the reason is recorded for the operator.
 
+use super::lost_changes;
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{
-        DirectoryError, read,
-        record::moves::{CopyState, Phase},
-        rules::cell,
-    },
+    directory::{DirectoryError, read},
     transfers::moves::plan::pace,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link, Presence,
-    call::{Call, Failure},
+    call::Failure,
     discard::{DiscardProof, Verification},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -59,54 +56,6 @@ pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failur
          data, stop cell {home} and run `bulkhead account failover {account} --to {cell} --force`. Otherwise, run \
          `bulkhead account standby remove {account} {cell}` and add the standby again"
     ))
-}
-
-/// The cell that a copy was following, if that cell has lost the account and its unsent writes were not saved.
-///
-/// A standby that an operator has removed since then does not count. Any other unwanted copy does, because
-/// a failover marks the target of a running move as unwanted.
-fn missing_source(
-    view: &dyn Reader,
-    copy: &Link,
-    began: Epoch,
-    follows: Option<CellId>,
-    home: &CellId,
-) -> Result<Option<CellId>, StoreError> {
-    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
-    let written_off_at = read::written_off(view, copy.account)?.map(|record| record.at);
-    let lost_at = written_off_at.max(last.as_ref().map(|(_, record)| record.at));
-    if let Some(record) = read::moves::copy(view, copy.account, &copy.cell)?
- && record.standby.is_some() && record.state == CopyState::Unwanted
- // Before format 13, the time of the removal was not recorded.
- && (record.until == Timestamp::default() || Some(record.until) > lost_at)
-    {
-        return Ok(None);
-    }
-
-    if let Some((from, record)) = last.filter(|(_, record)| record.to == *home && began <= record.epoch) {
-        return Ok(Some(from).filter(|from| record.unsent.is_none() && *from != copy.cell));
-    }
-
-    // A recovered directory may have no record of the failover.
-    let Some(source) = follows.as_ref().filter(|source| *source != home) else { return Ok(None) };
-    let is_gone = read::cell(view, source)?.is_none_or(|known| !cell::runs(&known.state));
-    let is_deposed =
-        read::moves::copy(view, copy.account, source)?.is_some_and(|one| one.phase() == Some(Phase::Deposed));
-    Ok((is_gone || is_deposed).then(|| source.clone()))
-}
-
-/// Fails if a copy has read further in the feed of `lost` than `home` had when it took over. The copy may then have the only instance of some writes.
-async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &CellId) -> Result<(), Failure> {
-    // An incomplete copy cannot be served, however far it has read.
-    if read_to <= home.status().await?.read_to || copy.call(&Call::IsProvisional).await == Ok(true) {
-        return Ok(());
-    }
-    Err(Failure::Transient(format!(
-        "this copy has writes from cell {lost} that never reached cell {0}. It is kept until cell {lost} returns, \
-         or until you remove it with `bulkhead account standby remove` or `bulkhead account moves release \
-         --force`. To use those writes, stop cell {0} and run `bulkhead account failover {1} --to {2} --force`",
-        home.cell, copy.account, copy.cell
-    )))
 }
 
 /// Works towards the proof for one copy.
@@ -152,14 +101,10 @@ impl<'a> Prover<'a> {
             (Presence::Copy { .. }, Elsewhere::Unknown) => None,
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
-        if let Presence::Copy { began } = presence {
-            let follows = cx.cells.source_of_copy(&copy.cell, account).await?;
-            let lost = missing_source(&cx.directory.view().await?, copy, began, follows, &home.cell);
-            if let Some(lost) = lost.map_err(DirectoryError::from)?
-                && let Err(failure) = check_not_ahead(copy, read_to, &home, &lost).await
-            {
-                return Ok(Err(failure));
-            }
+        if let Presence::Copy { began } = presence
+            && let Err(failure) = lost_changes::check(cx, copy, began, read_to, &home).await?
+        {
+            return Ok(Err(failure));
         }
         let _permit = self.inspections.acquire().await.expect("the semaphore is never closed");
         Ok(self.verification.advance(&home, copy, &pace(cx)).await)

@@ -6,6 +6,7 @@ mod copies;
 pub mod discards;
 mod drains;
 pub mod jobs;
+mod lost_changes;
 #[cfg(test)]
 mod tests;
 

@@ -98,6 +98,9 @@ pub(super) async fn depose(
             Some(home) => Some(home.status().await?.served_from),
             None => None,
         };
+        if is_fenced && cx.cells.addresses(&old.cell).map_err(transient)?.is_some() {
+            restrictions::record_rescue(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
+        }
         if is_fenced {
             let terms = Terms { served_from: served_from.unwrap_or(0), ..Terms::default() };
             old.order(Order::Keep { epoch }, terms).await?;

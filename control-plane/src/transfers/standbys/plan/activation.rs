@@ -1,6 +1,10 @@
 //! The one way to serve a copy that may lack changes: a standby, a kept copy or a restored backup.
 
-use crate::{accounts::plan::restrictions::record_loss, context::Context, directory::read};
+use crate::{
+    accounts::plan::restrictions::{Loss, record_loss},
+    context::Context,
+    directory::read,
+};
 use bulkhead_api::InSync;
 use bulkhead_model::{ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Subject};
 use bulkhead_moves::{
@@ -30,7 +34,12 @@ pub async fn activate(
         Source::Copy(in_sync) => in_sync.map(|in_sync| in_sync.at).unwrap_or_default(),
         Source::Backup(at) => at,
     };
-    record_loss(&cx.directory, *account, complete_until, cx.env.clock.wall()).await.map_err(transient)?;
+    let loss = Loss {
+        since: complete_until,
+        cell: cx.cells.source_of_copy(cell, *account).await.map_err(transient)?,
+        position: link.status().await?.read_to.unwrap_or(0),
+    };
+    record_loss(&cx.directory, *account, loss, cx.env.clock.wall()).await.map_err(transient)?;
 
     let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account));
     let pauses_deliveries = matches!(source, Source::Backup(_));
@@ -43,7 +52,7 @@ pub async fn activate(
     // The directory enforces its own restrictions even in an older cell, but only after the activation.
     let is_of_directory = |subject: &Subject| match subject {
         Subject::DisabledKey(key) | Subject::DeletedKey(key) => key.account().is_none(),
-        other => matches!(other, Subject::Suspension | Subject::Region(_) | Subject::LostReplicas(_)),
+        other => other.is_loss() || matches!(other, Subject::Suspension | Subject::Region(_)),
     };
     if !activation.restrictions.imposed().all(is_of_directory) {
         return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
