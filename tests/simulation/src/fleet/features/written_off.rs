@@ -1,18 +1,21 @@
 //! The machines of a written-off cell turn out to be intact, and boot. Their writes are saved.
 
-use super::{Feature, Rule};
+use super::{Feature, Rule, standbys};
 use crate::{
     fleet::{
         audit,
         history::MINUTE,
         oracle::{self, exemptions},
+        plan::ACCOUNTS,
         programs::write,
         scenario::Fleet,
     },
     host::TOKEN,
 };
 use async_trait::async_trait;
+use bulkhead_api::Cell;
 
+const BROUGHT_BACK: &str = "accounts brought back from a returned cell";
 const SAVED: &str = "written-off cells saved";
 
 pub struct WrittenOff;
@@ -20,7 +23,7 @@ pub struct WrittenOff;
 #[async_trait(?Send)]
 impl Feature for WrittenOff {
     fn required_counts(&self) -> &'static [&'static str] {
-        &[SAVED]
+        &[SAVED, BROUGHT_BACK]
     }
 
     async fn tear_down(&self, fleet: &Fleet) {
@@ -39,8 +42,15 @@ impl Feature for WrittenOff {
 
         let has_ended = async || {
             let health = fleet.execute("health").await.text;
-            let is_blocked =
-                ["no cell has the account", "cannot be copied", "object locks"].iter().any(|why| health.contains(why));
+            let homeless =
+                (0..ACCOUNTS).find(|account| health.contains(&format!("standby add {} --to CELL", fleet.id(*account))));
+            if let Some(account) = homeless
+                && !bring_back(fleet, account).await
+            {
+                return Ok(false);
+            }
+
+            let is_blocked = ["cannot be copied", "object locks"].iter().any(|why| health.contains(why));
             if is_blocked || !health.contains("may hold writes") { Ok(!is_blocked) } else { Err(health) }
         };
         let ended = fleet.within(90_000, has_ended).await;
@@ -54,4 +64,24 @@ impl Feature for WrittenOff {
             audit::run(fleet).await;
         }
     }
+}
+
+/// Copies an account out of the returned cell. Returns false if no cell accepts it.
+async fn bring_back(fleet: &Fleet, account: usize) -> bool {
+    let id = fleet.id(account);
+    if fleet.execute(&format!("account show {id}")).await.is_done() {
+        return true;
+    }
+
+    for Cell { cell, .. } in fleet.read::<Vec<Cell>>("cell list").await {
+        if fleet.execute(&format!("account standby add {id} --to {cell} --wait 30")).await.is_done() {
+            let is_served = standbys::fail_over(fleet, account, &format!("--to {cell} --force")).await;
+            fleet
+                .require(is_served, Rule::Settles, || format!("account {id} does not fail over to its copy in {cell}"));
+            fleet.history_mut().missing.retain(|other| *other != account);
+            fleet.count(BROUGHT_BACK.into());
+            return true;
+        }
+    }
+    false
 }
