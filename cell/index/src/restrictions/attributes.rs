@@ -1,4 +1,4 @@
-//! Tags and names are restrictions only if a policy tests them.
+//! Tags and names are restrictions only if a policy may test them.
 //!
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
@@ -31,7 +31,11 @@ pub fn set(tags: &mut Tags, attribute: &str) {
 /// The condition key in lower case, if the subject's scope has this end.
 pub fn key(subject: &Subject, kind: &str) -> Option<String> {
     let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-    what.split('=').next().filter(|_| scope.ends_with(kind)).map(str::to_ascii_lowercase)
+    scope.ends_with(kind).then(|| key_of(what))
+}
+
+pub fn key_of(attribute: &str) -> String {
+    attribute.split('=').next().unwrap_or_default().to_ascii_lowercase()
 }
 
 /// Whether a policy, given in lower case, may depend on the attribute with this key. An identity can be the resource

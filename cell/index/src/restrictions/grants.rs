@@ -26,6 +26,7 @@ use bulkhead_model::{
 use bulkhead_replica::{StoreError, record::append};
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
@@ -42,6 +43,8 @@ pub struct Filter {
     withdraws_all: bool,
     /// The tenant may have edited the rows without knowing that the withdrawals were missing.
     pub is_late: bool,
+    /// The condition keys that only the policies of other accounts can test.
+    pub untested_keys: BTreeSet<String>,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
 }
@@ -75,7 +78,7 @@ impl Filter {
         let changed = match item.kind {
             ItemKind::User | ItemKind::Group | ItemKind::Role => {
                 let before: Identity = format::decode(&stored)?;
-                let after = self.identity(rows, account, before.clone())?;
+                let after = self.identity(rows, account, item.kind, before.clone())?;
                 (after != before).then(|| format::encode(&after).into())
             }
             ItemKind::Policy => edit(&stored, |policy: &mut ManagedPolicy| {
@@ -138,12 +141,12 @@ impl Filter {
         &mut self,
         rows: &impl Rows,
         account: AccountId,
+        kind: ItemKind,
         mut identity: Identity,
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
         let denied_before = denials_of(rows, account, &identity)?;
-        let is_outdated =
-            !self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity)).is_empty();
+        let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
@@ -161,8 +164,7 @@ impl Filter {
         // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
         let present = denials_of(rows, account, &identity)?;
         let mut missing: BTreeSet<_> = denied_before.into_iter().filter(|one| !present.contains(one)).collect();
-        // A new name or tag can grant access as well as deny it, so it is not taken over.
-        missing.extend((is_outdated && !present.iter().any(|one| one == DENY_ALL)).then(|| DENY_ALL.to_owned()));
+        missing.extend(self.denial_for(account, kind, &lost_attributes).filter(|one| !present.contains(one)));
         missing.extend(self.missing_denials(&id, present));
         if !missing.is_empty() {
             let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
@@ -171,6 +173,22 @@ impl Filter {
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
         Ok(identity)
+    }
+
+    /// A new name or tag can grant access as well as deny it, so it is not taken over. The identity is instead denied
+    /// the resources whose policies may test it.
+    fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
+        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
+            return Some(DENY_ALL.into());
+        }
+
+        (kind != ItemKind::Group && !lost_attributes.is_empty()).then(|| {
+            let is_foreign = json!({
+                "Null": {"aws:ResourceAccount": "false"},
+                "StringNotEquals": {"aws:ResourceAccount": account.to_string()},
+            });
+            statements::canonical(&json!({"Action": "*", "Condition": is_foreign, "Effect": "Deny", "Resource": "*"}))
+        })
     }
 
     /// Whether the key has since been given an alias, which a `Deny` statement may test.

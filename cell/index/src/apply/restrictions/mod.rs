@@ -104,7 +104,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     Ok(objects::restrict(draft, account, &new)?)
 }
 
-/// Leaves out the attributes that no policy tests.
+/// Leaves out the tags of resources that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
     let key = |subject: &Subject| {
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
@@ -115,7 +115,13 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
             untested.retain(|key| !attributes::is_tested(key, &what.to_ascii_lowercase()));
         }
     }
-    Ok(Filter::new(&restrictions.clone().filter(|subject, _| key(subject).is_none_or(|key| !untested.contains(&key)))))
+
+    let is_label = |subject: &Subject| {
+        attributes::key(subject, attributes::OF_RESOURCE).is_some_and(|key| untested.contains(&key))
+    };
+    let mut filter = Filter::new(&restrictions.clone().filter(|subject, _| !is_label(subject)));
+    filter.untested_keys = untested;
+    Ok(filter)
 }
 
 /// Those condition keys that occur in no policy of the account. Policies are stored as text.
