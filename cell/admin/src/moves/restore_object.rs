@@ -1,21 +1,19 @@
 //! Restores one object of a backup into a bucket that the cell serves.
 //!
 //! An object counts as restored only if it was stored, or if an equal one is there and all its bytes could be read. Every other case is reported.
-//! A restored object references the shared blobs that its account still has, if its bytes in them can be read.
+//! A restored object references the blobs that its account still has, if its bytes in them can be read.
 
-use super::{Moves, error::MoveError, objects::Incoming};
+use super::{Moves, error::MoveError, objects::Incoming, origins};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Refusal,
     encryption::KeyKind,
     format::{self, V14},
     history::Found,
-    keys,
     manifest::Run,
     named_key::KeyState,
     record::{BlobId, Layout, Object, Segment},
     replication::Received,
-    sharing,
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::INSPECTED_BYTES;
@@ -162,20 +160,17 @@ impl Moves {
     }
 }
 
-/// The account's shared blobs that have the bytes of these segments of a backup, by origin.
+/// The account's blobs that have the bytes of these segments of a backup, by origin.
 fn local_blobs(
     view: &IndexView,
     account: AccountId,
     segments: &[Segment],
 ) -> Result<BTreeMap<BlobId, BlobId>, MoveError> {
     let mut found = BTreeMap::new();
-    for &Segment { blob: origin, len, chunk_bytes } in segments {
-        // An imported blob takes precedence, because it may replace a damaged one.
-        let own = keys::sharing::origin(account, origin).get(view.reader())?.unwrap_or(origin);
-        let shared = sharing::live(view.reader(), account, own)?;
-        if shared.is_some_and(|shared| (shared.origin, shared.len, shared.chunk_bytes) == (origin, len, chunk_bytes)) {
-            found.insert(origin, own);
-        }
+    for &segment in segments {
+        // An imported blob comes first, because it may replace a damaged one.
+        let candidates = origins::find(view.reader(), account, segment)?;
+        found.extend(candidates.first().map(|(own, _)| (segment.blob, *own)));
     }
     Ok(found)
 }
