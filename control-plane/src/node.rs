@@ -34,7 +34,7 @@ use crate::{
     server,
     settings::controller::RollOutSettings,
     transfers::{
-        backups::controller::{Backups, damage::RepairObjects},
+        backups::controller::{Backups, damage::RepairObjects, losses::ImportRestrictions},
         moves::controller::Movers,
         replication,
         standbys::controller::{transfer, workers::Standbys, written_off::RescueWrittenOff},
@@ -336,6 +336,7 @@ fn start_jobs(
     cx.control(WriteOffCells(cx.clone()));
     cx.control_cells(RescueWrittenOff(cx.clone()));
     cx.control(FinishCellRecoveries(cx.clone()));
+    cx.control(ImportRestrictions::new(cx.clone()));
     if probe_seconds > 0 {
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));
     }

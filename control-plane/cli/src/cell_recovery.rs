@@ -1,12 +1,16 @@
 //! `bulkhead cell recover`: forms a cell again from its newest surviving index.
 
 use super::{CliError, Connection, Output, operation::Wait, output::time, question::TypedName};
-use crate::endpoints::cell_recovery;
+use crate::endpoints::{self, cell_recovery};
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
 use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
 use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::time::Duration;
+
+const DIRECTORY_ON_HOLD: &str = "The directory is still being recovered. Accounts that it had lost track of stay out of \
+    service until it has heard from every cell; see `bulkhead control-plane recovery`.\n\
+    Revocations that only a backup has apply once the target can be read; see `bulkhead control-plane jobs`.\n";
 
 /// Starts a recovery if the cell needs one, and waits for the cell's latest recovery.
 pub async fn run(
@@ -39,7 +43,10 @@ pub async fn run(
                 return Err(CliError::Refused(why));
             }
             Ok(Some(recovery)) if recovery.is_finished || !recovery.blocked.is_empty() => {
-                let text = summary(cell, &recovery);
+                let mut text = summary(cell, &recovery);
+                if !api.call(endpoints::recovery::SHOW).await?.whole {
+                    text += DIRECTORY_ON_HOLD;
+                }
                 return Ok(Output::new(text, &recovery).ending_with(u8::from(!recovery.is_finished)));
             }
             Ok(Some(_)) => wait.timed_out("the recovery", "`bulkhead control-plane jobs`"),

@@ -101,6 +101,7 @@ pub const DRAINS: &str = "drain/";
 /// Prefix of the keys of `lost_standby`. Since version 13.
 pub const LOST_STANDBYS: &str = "lost-standby/";
 pub const RESERVED_NAMES: &str = "reserved-name/";
+pub const ACCOUNT_RESTRICTIONS: &str = "restrictions/";
 pub const WRITTEN_OFF_CELLS: &str = "written-off-cell/";
 /// Prefixes of the keys of [`failover`] and [`unsent`].
 pub const FAILOVERS: &str = "failover/";
@@ -138,7 +139,7 @@ pub fn written_off_bucket(account: AccountId, bucket: &str) -> Vec<u8> {
 
 /// Key of `super::record::gone::StoredRestrictions` in `META`. `None` stands for the fleet.
 pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
-    account.map_or_else(|| "restrictions".into(), |account| format!("restrictions/{account}").into())
+    account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS}{account}").into())
 }
 
 /// Key of `super::record::gone::ReservedName` in `META`.

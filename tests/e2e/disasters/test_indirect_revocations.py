@@ -91,23 +91,45 @@ def test_written_off_account_keeps_its_names_and_suspension_without_the_director
     assert fleet.json("account", "show", account.id)["state"] == "suspended"
 
 
-@one_cell
-def test_failover_applies_revocations_that_only_a_backup_has(fleet, account):
+def lose_all_but_backup_and_older_standby(fleet, account, knows_target):
+    """Returns a user of whose revocation only the backup knows."""
     user = create_user(account, "leaver", policy(allow()))
     fleet.standby(account)
+    if not knows_target:
+        older = snapshot(fleet)
     fleet.backup_target()
-    older = snapshot(fleet)
+    if knows_target:
+        older = snapshot(fleet)
+    wait("the standby's note of the target", lambda: is_in_index(fleet, "c3", '"backup_target":{'))
     fleet.nodes("kill", "c3")
     account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
     back_up(fleet, account)
     fleet.nodes("kill", "c1")
     fleet.nodes("start", "c3")
     recover_directory_on_hold(fleet, older)
+    return user
+
+
+@one_cell
+def test_failover_applies_revocations_that_only_a_backup_has(fleet, account):
+    user = lose_all_but_backup_and_older_standby(fleet, account, knows_target=False)
 
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
 
     wait("the standby to serve", account.s3.list_buckets)
     assert outcome(user.s3.list_buckets) == DENIED
+
+
+@one_cell
+def test_revocations_in_an_unreadable_backup_apply_as_soon_as_it_can_be_read(fleet, account):
+    user = lose_all_but_backup_and_older_standby(fleet, account, knows_target=True)
+    unmounted = Path(fleet.backups).rename(Path(fleet.dir, "unmounted"))
+    done = wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+    assert "cannot be read" in done.output
+
+    unmounted.rename(fleet.backups)
+
+    wait("the revocation", lambda: outcome(user.s3.list_buckets) == DENIED)
 
 
 @one_cell
@@ -280,3 +302,23 @@ def test_users_that_had_left_the_reach_of_a_delegate_lose_their_permissions_in_a
     fleet.run("account", "rewind", account.id, "--at", before, "--yes")
 
     assert [outcome(user.s3.list_buckets) for user in users] == [DENIED, DENIED, OK]
+
+
+@one_cell
+def test_tag_that_only_another_account_tests_keeps_its_user_out_after_a_rewind(fleet, account):
+    partner = fleet.account("partner")
+    partner.bucket("shared")
+    account.bucket("own")
+    has_not_left = {"StringNotEquals": {"aws:PrincipalTag/left": "yes"}}
+    grant = allow("s3:ListBucket", "arn:aws:s3:::shared", Principal={"AWS": account.id}, Condition=has_not_left)
+    partner.s3.put_bucket_policy(Bucket="shared", Policy=policy(grant))
+    leaver, colleague = (create_user(account, name, policy(allow())) for name in ("leaver", "colleague"))
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    account.client("iam").tag_user(UserName="leaver", Tags=tags(left="yes"))
+
+    fleet.run("account", "rewind", account.id, "--at", before, "--yes")
+
+    assert [outcome(user.s3.list_objects_v2, Bucket="shared") for user in (leaver, colleague)] == [DENIED, OK]
+    assert outcome(leaver.s3.list_objects_v2, Bucket="own") == OK
+    assert outcome(leaver.s3.list_buckets) == outcome(leaver.client("iam").list_users) == OK

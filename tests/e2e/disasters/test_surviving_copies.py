@@ -7,6 +7,7 @@ from support.disasters import (
     back_up,
     fetch_restrictions,
     health,
+    is_in_index,
     recover_directory,
     recover_directory_on_hold,
     snapshot,
@@ -115,6 +116,7 @@ def test_failover_reports_a_kept_copy_that_is_newer_than_the_standby(fleet, acco
     done = wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c3", "--force", "--yes"))
 
     assert f"the copy in cell {first}" in done.output
+    wait("the warning", lambda: "never reached" in health(fleet))
 
 
 def test_removed_standby_is_kept_if_its_account_is_then_restored_from_an_older_backup(fleet, account):
@@ -131,8 +133,20 @@ def test_removed_standby_is_kept_if_its_account_is_then_restored_from_an_older_b
 
     wait("the decision", lambda: not (standbys := fleet.json("account", "standby")) or "never reached" in str(standbys))
     assert fleet.json("account", "standby"), "the standby was deleted"
+    wait("the warning", lambda: "never reached" in health(fleet))
     fleet.run("account", "standby", "remove", account.id, "c3", "--yes")
     wait("the deletion", lambda: not fleet.json("account", "standby"))
+
+
+def test_moved_account_is_still_backed_up_after_a_recovery_from_the_cells(fleet, account):
+    back_up(fleet, account)
+    fleet.run("account", "move", account.id, "--to", account.other_cell())
+    fleet.run("account", "moves", "release", account.id, "--yes")
+    wait("the cell's note of the backup", lambda: is_in_index(fleet, account.cell(), f'"backed_up":["{account.id}"]'))
+
+    recover_directory(fleet, "--from-cells")
+
+    assert account.id in fleet.run("backup", "list").stdout
 
 
 def test_standby_follows_a_move_without_a_rebuild(fleet, account):

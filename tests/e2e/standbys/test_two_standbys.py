@@ -25,7 +25,7 @@ def test_a_standby_that_is_ahead_of_the_one_that_took_over_keeps_its_writes(flee
     wait("c3 to serve", lambda: read(account.s3, "photos", "k0") == "NoSuchKey")
 
     fleet.nodes("start", "c4")
-    wait("the decision about c4", lambda: "has writes from cell" in str(ahead()) or ahead()["state"] == "following")
+    wait("the decision about c4", lambda: "never reached" in str(ahead()) or ahead()["state"] == "following")
     assert ahead()["state"] != "following", "c4 was cleared and copied again"
     fleet.nodes("kill", "c3")
     wait("the second failover", lambda: fleet.run("account", "failover", account.id, "--to", "c4", "--force", "--yes"))
@@ -66,7 +66,7 @@ def test_the_target_of_a_move_that_is_ahead_of_the_standby_keeps_its_writes(flee
         return [copy for copy in fleet.json("account", "moves")["copies"] if copy["cell"] == target]
 
     fleet.nodes("start", target)
-    wait("the decision about the target", lambda: not (found := copies()) or "has writes from cell" in str(found))
+    wait("the decision about the target", lambda: not (found := copies()) or "never reached" in str(found))
     assert copies(), "the target's copy was deleted"
     fleet.nodes("kill", "c3")
     wait(

@@ -4,18 +4,23 @@ use crate::{
     context::Context,
     directory::{command::Refusal, read, record::moves::Phase},
     http::error::Failure,
+    transfers::moves::plan::may_be_ahead,
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion};
+use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Subject};
 use bulkhead_moves::{Link, call, rescue};
 
 /// Refuses to delete an account that has no buckets, but may have unsent writes. Its cell would refuse only after the directory has begun.
 pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Failure> {
     let copies = read::moves::copies(&cx.directory.view().await?, account)?;
-    if let Some((cell, _)) = copies.iter().find(|(_, copy)| copy.phase() == Some(Phase::Deposed)) {
-        return Err(Failure::conflict(format!(
-            "cell {cell} may have unsent writes of account {account}; start that cell, or add --purge to delete them \
-             with the account"
-        )));
+    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let has_lost_changes = restrictions.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. }));
+    for (cell, copy) in &copies {
+        if copy.phase() == Some(Phase::Deposed) || has_lost_changes && may_be_ahead(cx, account, cell).await? {
+            return Err(Failure::conflict(format!(
+                "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to \
+                 delete them with the account"
+            )));
+        }
     }
 
     let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();

@@ -255,7 +255,7 @@ pub async fn restrict(
     recovery: &IndexRecovery,
 ) -> Result<(), CheckError> {
     let account = unchecked.account;
-    copies::import_last_backup(cx, account).await?;
+    copies::import_last_backup(cx, cell, account).await?;
     let loss =
         restrictions::Loss { since: recovery.last_change, cell: Some(cell.clone()), position: unchecked.feed_end };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;

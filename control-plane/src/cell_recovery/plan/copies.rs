@@ -8,6 +8,7 @@ use crate::{
         record::moves::{CopyRecord, CopyState},
     },
     limits::CELL_CALL_DEADLINE,
+    recovery::plan::notes,
     transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
@@ -77,12 +78,12 @@ fn candidates(
 }
 
 /// Tells a directory on hold about the account's last backup and its restrictions. If the target cannot be read,
-/// the next backup imports the restrictions.
-pub(super) async fn import_last_backup(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
-    let view = cx.directory.view().await?;
-    let is_on_hold = read::is_on_hold(&view)?;
-    let Some(target) = read::backups::plan(&view)?.target.filter(|_| is_on_hold) else { return Ok(()) };
-    drop(view);
+/// a controller imports the restrictions later.
+pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), CellError> {
+    if !read::is_on_hold(&cx.directory.view().await?).map_err(DirectoryError::from)? {
+        return Ok(());
+    }
+    let Some(target) = notes::backup_target(cx, cell).await? else { return Ok(()) };
 
     let stored =
         tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))

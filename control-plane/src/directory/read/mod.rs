@@ -69,9 +69,20 @@ pub fn within<K, T: Record>(
     prefix: &str,
     id: impl Fn(&[u8]) -> Result<K, StoreError>,
 ) -> Result<Vec<(K, T)>, StoreError> {
-    let (mut cursor, mut found) = (view.cursor(keys::META), Vec::new());
+    first_within(view, prefix, usize::MAX, id)
+}
+
+pub fn first_within<K, T: Record>(
+    view: &dyn Reader,
+    prefix: &str,
+    max: usize,
+    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+) -> Result<Vec<(K, T)>, StoreError> {
+    let mut cursor = view.cursor(keys::META);
+    let mut found = Vec::new();
     cursor.seek(prefix.as_bytes())?;
-    while let Some((key, value)) = cursor.entry()
+    while found.len() < max
+        && let Some((key, value)) = cursor.entry()
         && let Some(rest) = key.strip_prefix(prefix.as_bytes())
     {
         found.push((id(rest)?, format::decode(value)?));

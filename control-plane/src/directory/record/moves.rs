@@ -37,7 +37,7 @@ pub enum Purpose {
 pub struct CopyRecord {
     /// See [`bulkhead_moves::Presence::Copy`].
     pub began: Epoch,
-    /// When it is deleted, if the account's bytes are all found then. For a standby, the time of its removal.
+    /// When it is deleted, if the account's bytes are all found then.
     pub until: Timestamp,
     pub state: CopyState,
     /// Why the copy does not follow, or is not deleted.
@@ -69,6 +69,9 @@ pub enum Phase {
     Following,
 }
 
+/// Starts the reason for keeping a copy that only an operator can resolve.
+pub const DECISION_NEEDED: &str = "a decision is needed";
+
 impl CopyRecord {
     pub fn of_standby(began: Epoch, phase: Phase, in_sync: Option<InSync>) -> Self {
         let state = if phase == Phase::Following { CopyState::Following } else { CopyState::Stale };
@@ -81,6 +84,10 @@ impl CopyRecord {
     /// failovers during a recovery do not count.
     pub fn predates_loss(&self, epoch: Epoch) -> bool {
         (epoch.0.saturating_sub(self.began.0) + EPOCHS_SKIPPED / 2) % EPOCHS_SKIPPED_ON_HOLD > EPOCHS_SKIPPED
+    }
+
+    pub fn needs_decision(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|why| why.starts_with(DECISION_NEEDED))
     }
 
     /// The phase of a standby that is wanted.

@@ -1,12 +1,13 @@
 //! Golden bytes of what version 13 added.
 
-use super::{Lines, account};
+use super::{Lines, account, cell};
 use crate::{
     accounts::command::MergeRestrictions,
     directory::record::gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
+    transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
-    Timestamp,
+    ClaimId, Epoch, Timestamp,
     restrictions::{Restrictions, Subject},
 };
 
@@ -21,5 +22,16 @@ fn version_13_has_the_bytes_it_was_released_with() {
     lines.add("ReservedName", &ReservedName(account()));
     lines.command("MergeRestrictions", MergeRestrictions { account: None, restrictions, needs_delivery: true });
     lines.add("WrittenOffCell", &WrittenOffCell { nodes: Vec::new(), rescue: Rescue::Running("a".into()) });
+    lines.command("ReserveName", StandbyCommand::ReserveName { bucket: "b".into(), claim: ClaimId(2) });
+    lines.command("NoteRescue", StandbyCommand::NoteRescue { cell: cell(), rescue: Rescue::Ended });
+    lines.command(
+        "AddStandbyOfWrittenOff",
+        StandbyCommand::AddStandbyOfWrittenOff { account: account(), cell: cell(), began: Epoch(4) },
+    );
+
+    let mut losses = Restrictions::default();
+    losses.impose(Subject::LostReplicas(Timestamp(2)), Timestamp(3));
+    losses.impose(Subject::LostChanges { cell: Some(cell()), position: 5 }, Timestamp(3));
+    lines.add("Losses", &StoredRestrictions(losses));
     lines.assert_pinned(include_str!("v13.txt"));
 }

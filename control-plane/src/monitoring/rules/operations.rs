@@ -80,12 +80,17 @@ pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Optio
     }
 }
 
-/// An expired copy or a removed standby that cannot be deleted.
+/// A kept copy or a removed standby that needs a decision, or cannot be deleted.
 pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
-    let trouble =
-        record.trouble.as_ref().filter(|_| record.phase().is_none() && record.until.plus(OPERATION_STUCK) < now)?;
-    let (subject, what) =
-        (format!("copy of account {account} in {cell}"), format!("expired, but not deleted yet: {trouble}"));
+    let trouble = record.trouble.as_ref().filter(|_| record.phase().is_none())?;
+    let subject = format!("copy of account {account} in {cell}");
+    if record.needs_decision() {
+        let impact = "the account may lack writes that this copy has";
+        return Some(warning(Kind::OperationStuck, &subject, trouble.clone(), impact, "bulkhead account moves"));
+    }
+
+    let is_overdue = record.until.plus(OPERATION_STUCK) < now;
+    let what = is_overdue.then(|| format!("expired, but not deleted yet: {trouble}"))?;
     Some(warning(
         Kind::OperationStuck,
         &subject,

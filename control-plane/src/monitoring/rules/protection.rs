@@ -98,6 +98,7 @@ pub fn copy_deadline(account: AccountId, cell: &CellId, copy: &CopyRecord, is_dr
     match copy.phase().and(copy.standby) {
         Some(_) if of_standby(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
         Some(standby) => standby.in_sync.map(|in_sync| in_sync.at.plus(IN_SYNC_OLD)),
+        None if copy.needs_decision() => Some(Timestamp(0)),
         None => copy.trouble.as_ref().map(|_| copy.until.plus(OPERATION_STUCK)),
     }
 }

@@ -4,7 +4,10 @@
 
 use crate::{
     accounts::command::MergeRestrictions,
+    cell_client::CellError,
+    context::Context,
     directory::{
+        DirectoryError,
         command::{Command, Proposal, SetSetting},
         keys, read,
         record::{
@@ -15,7 +18,9 @@ use crate::{
         },
         rules::cell,
     },
-    limits::{NOTED_CELLS_MAX, NOTED_NAMES_MAX, NOTED_PROCESSES_MAX, backups::ACCOUNTS_PER_COMMAND},
+    limits::{
+        NOTED_ACCOUNTS_MAX, NOTED_CELLS_MAX, NOTED_NAMES_MAX, NOTED_PROCESSES_MAX, backups::ACCOUNTS_PER_COMMAND,
+    },
     recovery::{
         apply::configuration,
         command::{NotedSetting, RestoreConfiguration},
@@ -32,7 +37,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Stored as JSON. Fields may be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +50,8 @@ pub struct Notes {
     backup_target: Option<BackupTarget>,
     backup_target_since: Timestamp,
     backup_scopes: Vec<BackupScope>,
+    /// The first accounts that are backed up. A cell knows that of its own accounts only after their first backup there.
+    backed_up: Vec<AccountId>,
     /// The revoked tokens and sessions of operators.
     restrictions: Restrictions,
     settings: Vec<NotedSetting>,
@@ -76,6 +83,11 @@ impl Notes {
             reserved_names: reserved_names(view)?,
             at: Timestamp::default(),
             cells: in_service.map(|(id, _)| id.clone()).take(NOTED_CELLS_MAX).collect(),
+            backed_up: if plan.scopes.contains(&BackupScope::All) {
+                Vec::new()
+            } else {
+                backups::read::first_scheduled(view, NOTED_ACCOUNTS_MAX)?
+            },
             backup_target: plan.target,
             backup_target_since: plan.since,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
@@ -133,6 +145,21 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
     newest(reports).cells
 }
 
+/// The backup target. A directory on hold has not yet taken over a later one, so `cell` is asked for it.
+pub async fn backup_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
+    let view = cx.directory.view().await?;
+    let plan = read::backups::plan(&view).map_err(DirectoryError::from)?;
+    if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
+        return Ok(plan.target);
+    }
+    drop(view);
+
+    let report = Report { configuration: cx.cells.held_configuration(cell).await?, ..Report::default() };
+    let notes = newest(&BTreeMap::from([(cell.clone(), report)]));
+    let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
+    Ok(notes.backup_target.filter(|_| is_later).or(plan.target))
+}
+
 /// Whether the backup target was set after the directory's data were written.
 pub fn have_later_target(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<bool, StoreError> {
     let (notes, plan) = (newest(reports), read::backups::plan(view)?);
@@ -151,7 +178,8 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
         );
     }
     let mut accounts = Vec::new();
-    for id in reports.values().flat_map(|report| &report.configuration.backed_up) {
+    let followed = reports.values().flat_map(|report| &report.configuration.backed_up);
+    for id in BTreeSet::from_iter(followed.chain(&notes.backed_up)) {
         let is_lacking = read::account(view, *id)?.is_some() && backups::read::backup(view, *id)?.is_none();
         accounts.extend((is_lacking && (target.is_some() || plan.target.is_some())).then_some(*id));
     }

@@ -3,7 +3,7 @@
 use super::record::BackupRecord;
 use crate::directory::{
     keys,
-    read::{get, text_id, within},
+    read::{first_within, get, text_id, within},
     record::backups::RestoreRecord,
 };
 use bulkhead_api::Restored;
@@ -16,6 +16,12 @@ pub fn backup(view: &dyn Reader, account: AccountId) -> Result<Option<BackupReco
 
 pub fn all(view: &dyn Reader) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
     within(view, keys::BACKUPS, |rest| text_id("a backup", rest))
+}
+
+/// Up to `max` of the accounts that are backed up.
+pub fn first_scheduled(view: &dyn Reader, max: usize) -> Result<Vec<AccountId>, StoreError> {
+    let first: Vec<(_, BackupRecord)> = first_within(view, keys::BACKUPS, max, |rest| text_id("a backup", rest))?;
+    Ok(first.into_iter().filter(|(_, record)| !record.is_stopped).map(|(account, _)| account).collect())
 }
 
 /// The last finished drill of an account.

@@ -41,10 +41,10 @@ pub(super) struct Summary {
     locks: Locks,
 }
 
-/// The next versions and messages of a fenced account that may not have been sent.
+/// The next versions and messages of a fenced account or a copy that may not have been sent.
 ///
 /// # Errors
-/// When the account is not fenced, or the store cannot be read.
+/// When the cell serves the account or lacks it, or the store cannot be read.
 pub fn candidates<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
@@ -53,7 +53,9 @@ pub fn candidates<R: Reader>(
 ) -> Result<Candidates, MoveError> {
     let (reader, now) = (view.reader(), view.time()?);
     let presence = residence::of(reader, account)?.presence;
-    let Presence::Fenced { epoch } = presence else { return Err(Refusal::Presence(presence).into()) };
+    let (Presence::Fenced { epoch } | Presence::Copy { began: epoch }) = presence else {
+        return Err(Refusal::Presence(presence).into());
+    };
     let mut messages = Messages::default();
     let (places, next) = match from {
         Search::Feed(position) => in_feed(reader, account, call::decode(&position)?, &mut messages)?,

@@ -4,6 +4,7 @@
 
 pub mod damage;
 mod jobs;
+pub mod losses;
 mod restores;
 mod schedule;
 

@@ -5,6 +5,7 @@ use crate::{
     directory::{read, rules::cell::time},
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
+    recovery::plan::notes,
     transfers::{
         backups::{self, plan::target::last_backup},
         moves,
@@ -26,8 +27,10 @@ pub(super) async fn compare(
     let standby = read::moves::copy(&view, account, to)?.and_then(|copy| copy.standby);
     let in_sync = standby.and_then(|standby| standby.in_sync).map(|in_sync| in_sync.at);
     let recorded = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
-    let Some(target) = read::backups::plan(&view)?.target else { return Ok(None) };
+    let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
+
+    let Some(target) = notes::backup_target(cx, to).await? else { return Ok(None) };
 
     let copied_to = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?.read_to;
     // A standby that is waiting for its rebuild has a position in the feed of an earlier cell.
@@ -42,6 +45,9 @@ pub(super) async fn compare(
         }
         // The target may be in the region that has failed.
         (_, Some(last)) if last.cell == *home && in_sync <= Some(last.at) => (last, "cannot be read, and may be newer"),
+        (Ok(Err(_)) | Err(_), _) if is_on_hold => {
+            return Ok(Some("the backup target cannot be read, and may have later writes and revocations".into()));
+        }
         _ => return Ok(None),
     };
 

@@ -54,6 +54,11 @@ async fn fail_over(
     drop(view);
     let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
     if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
+        if switching.is_none()
+            && let Err(why) = moves::plan::status(&cx, &home, id).await
+        {
+            return Err(copies::refused(id, format!("it is already in cell {home}, which does not answer: {why}")));
+        }
         return moves::api::show(State(cx), Id(id)).await;
     }
     following.extend(switching.clone());

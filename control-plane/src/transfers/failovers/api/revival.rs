@@ -30,12 +30,12 @@ use bulkhead_replica::Reader;
 pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
-    // A deposed cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
+    // A cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
     let is_purged = read::tombstones::purged(&view, id)?.is_some();
-    let named =
-        copies.iter().find(|(cell, copy)| wanted.force && wanted.to.as_ref() == Some(cell) && copy.phase().is_some());
-    let has_locked = named
-        .is_some_and(|(cell, copy)| is_purged && copy.phase() == Some(Phase::Deposed) || home.as_ref() == Some(cell));
+    let named = copies.iter().find(|(cell, _)| wanted.force && wanted.to.as_ref() == Some(cell));
+    let has_locked = named.is_some_and(|(cell, copy)| {
+        is_purged && (copy.phase() == Some(Phase::Deposed) || copy.needs_decision()) || home.as_ref() == Some(cell)
+    });
     let from = read::written_off(&view, id)?.map(|record| record.cell);
     let Some(from) = from.or(wanted.to.clone().filter(|_| has_locked)) else { return Ok(None) };
     if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
@@ -132,7 +132,10 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     }
     // The account may have moved on since this copy began.
     let epoch = Epoch(purged_at.map_or(newest, |epoch| epoch.max(newest)).0 + EPOCHS_SKIPPED + 1);
-    activation::activate(cx, link, Source::Copy(in_sync), began, epoch, claims).await.map(drop).map_err(failed)
+    activation::activate(cx, link, Source::Copy { in_sync, followed: None }, began, epoch, claims)
+        .await
+        .map(drop)
+        .map_err(failed)
 }
 
 async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {

@@ -8,11 +8,15 @@ use crate::{
     context::{Context, workers::Failures},
     directory::{
         DirectoryError, read,
-        record::moves::{CopyRecord, CopyState},
+        record::moves::{CopyRecord, CopyState, DECISION_NEEDED},
     },
     dispatch::Job,
     limits::{COPY_EXPIRY_LOOK, COPY_RETRY_PAUSE},
-    transfers::moves::{command::MoveCommand, plan::propose, task::UpdateKeptCopy},
+    transfers::moves::{
+        command::MoveCommand,
+        plan::{lost_changes, propose},
+        task::UpdateKeptCopy,
+    },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -32,6 +36,8 @@ enum Need {
     DiscardIfProven,
     /// The account was lost and restored after this copy was made, so the copy may have data that the account lacks.
     AwaitRelease,
+    /// The copy no longer follows the account, which may have lost changes that the copy has.
+    Compare,
     Nothing,
 }
 
@@ -64,7 +70,7 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
         Some(_) if is_due && epoch.is_some_and(|epoch| record.predates_loss(epoch)) => Need::AwaitRelease,
         Some(_) if is_due => Need::DiscardIfProven,
         Some(_) if record.state == CopyState::Following => Need::Follow,
-        Some(_) => Need::Nothing,
+        Some(_) => Need::Compare,
     };
     Ok(Some(Seen { record, home, need }))
 }
@@ -108,7 +114,8 @@ pub(super) async fn keep(
                 note(CopyState::Stale, Some(why)).await?;
             }
             Err(failure) => {
-                if failures.persist(&cx.env.clock) && seen.record.trouble != Some(failure.to_string()) {
+                let is_due = failures.persist(&cx.env.clock) || failure.to_string().starts_with(DECISION_NEEDED);
+                if is_due && seen.record.trouble != Some(failure.to_string()) {
                     tracing::warn!(%account, %cell, %failure, "could not update or delete a kept copy");
                     note(seen.record.state, Some(failure.to_string())).await?;
                 }
@@ -171,11 +178,12 @@ impl Keeper<'_> {
             (Need::DiscardIfProven, _, None) => return self.discard(seen, home.as_ref(), None).await,
             (Need::AwaitRelease, ..) => {
                 return Ok(Err(Failure::Transient(format!(
-                    "this copy may have data that was lost when the account was written off and restored; to \
-                     delete the copy, run `bulkhead account moves release {account}`"
+                    "{DECISION_NEEDED}: this copy may have data that was lost when the account was written off and \
+                     restored; to delete the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
-            (Need::Follow | Need::Nothing, ..) => tokio::select! {
+            (Need::Compare, Some(home), Some(copy)) => return compare(cx, seen, home, copy).boxed().await,
+            (Need::Follow | Need::Compare | Need::Nothing, ..) => tokio::select! {
                 biased;
                 changed = changed(cx, account, self.cell, seen) => changed?,
                 outcome = report(&mut self.job) => return Ok(outcome),
@@ -228,6 +236,20 @@ impl Keeper<'_> {
         propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?;
         Ok(Ok(()))
     }
+}
+
+/// Fails for as long as a stale copy has changes that its account lacks.
+async fn compare(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Result<(), Failure>, CellError> {
+    let CopyRecord { began, state, .. } = seen.record;
+    let compared = lost_changes::check(cx, copy, home).await;
+
+    if compared.is_ok() && seen.record.needs_decision() {
+        let cell = copy.cell.clone();
+        propose(cx, MoveCommand::NoteCopy { account: copy.account, cell, began, state, trouble: None }).await?;
+    } else if compared.is_ok() {
+        changed(cx, copy.account, &copy.cell, seen).await?;
+    }
+    Ok(compared)
 }
 
 /// Waits for the next report, if there is a job. Drops the job after a failure. Cancel-safe.

@@ -3,17 +3,16 @@
 //!
 //! A missing directory record is not proof. Without proof the copy is kept, and the reason is recorded for the operator.
 
-use super::lost_changes;
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, read},
-    transfers::moves::plan::pace,
+    directory::{DirectoryError, read, record::moves::DECISION_NEEDED},
+    transfers::moves::plan::{lost_changes, pace},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link, Presence,
-    call::Failure,
+    call::{Failure, Status},
     discard::{DiscardProof, Verification},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -43,18 +42,18 @@ fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreEr
 /// The reason for keeping a copy of an account that no cell serves.
 pub fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     Failure::Transient(format!(
-        "no cell serves the account and it was not deleted, so this copy stays. To serve the account from it, run \
-         `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account moves release \
-         {account} --force`"
+        "{DECISION_NEEDED}: no cell serves the account and it was not deleted, so this copy stays. To serve the \
+         account from it, run `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account \
+         moves release {account} --force`"
     ))
 }
 
 /// The reason for keeping a standby of an account that was lost and has been restored to `home`.
 pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failure {
     Failure::Transient(format!(
-        "this standby may have data that was lost when the account was written off and restored. To use that \
-         data, stop cell {home} and run `bulkhead account failover {account} --to {cell} --force`. Otherwise, run \
-         `bulkhead account standby remove {account} {cell}` and add the standby again"
+        "{DECISION_NEEDED}: this standby may have data that was lost when the account was written off and restored. \
+         To use that data, stop cell {home} and run `bulkhead account failover {account} --to {cell} --force`. \
+         Otherwise, run `bulkhead account standby remove {account} {cell}` and add the standby again"
     ))
 }
 
@@ -74,8 +73,8 @@ impl<'a> Prover<'a> {
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
         let (cx, account) = (self.cx, copy.account);
-        let (presence, read_to) = match copy.status().await {
-            Ok(status) => (status.presence, status.read_to),
+        let Status { presence, read_to, .. } = match copy.status().await {
+            Ok(status) => status,
             Err(failure) => return Ok(Err(failure)),
         };
         let known = elsewhere(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
@@ -96,14 +95,14 @@ impl<'a> Prover<'a> {
                 let why = "deletions are paused until the directory recovery has reached every cell";
                 return Ok(Err(Failure::Transient(why.into())));
             }
-            (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),
+            (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => {
+                return Ok(Box::pin(lost_changes::check_purged(cx, copy, read_to)).await.map(|()| Some(proof)));
+            }
             (Presence::Copy { .. }, Elsewhere::Home(home)) => cx.cells.link(&home, account).await?,
             (Presence::Copy { .. }, Elsewhere::Unknown) => None,
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
-        if let Presence::Copy { began } = presence
-            && let Err(failure) = lost_changes::check(cx, copy, began, read_to, &home).await?
-        {
+        if let Err(failure) = Box::pin(lost_changes::check(cx, copy, &home)).await {
             return Ok(Err(failure));
         }
         let _permit = self.inspections.acquire().await.expect("the semaphore is never closed");

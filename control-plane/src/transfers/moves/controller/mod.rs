@@ -6,7 +6,6 @@ mod copies;
 pub mod discards;
 mod drains;
 pub mod jobs;
-mod lost_changes;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,6 @@
 //! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
+pub mod lost_changes;
 pub mod release;
 
 use super::{
@@ -124,6 +125,9 @@ pub async fn plan_in(
         };
         let target = match unfit {
             Some((_, why)) => Err(format!("cell {cell}: {why}")),
+            None if !has_copy && may_be_ahead(cx, id, &cell).await? => {
+                Err(format!("cell {cell}: its copy may have writes that the account has lost; see `bulkhead health`"))
+            }
             None => target_status(cx, &cell, id, uses_queues).await,
         };
         match target {
@@ -139,6 +143,20 @@ pub async fn plan_in(
         left_out.push("add a cell with `bulkhead cell stamp`".into());
     }
     Err(refused(left_out.join("; ")))
+}
+
+/// Whether the account has a copy in `cell` that may have changes which the account has lost.
+pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, Failure> {
+    let view = cx.directory.local_view();
+    let Some((account, _)) = read::account(&view, id)?.zip(read::moves::copy(&view, id, cell)?) else {
+        return Ok(false);
+    };
+    drop(view);
+
+    let Some((copy, home)) = cx.cells.link(cell, id).await?.zip(cx.cells.link(&account.cell, id).await?) else {
+        return Ok(false);
+    };
+    Ok(Box::pin(lost_changes::suspect(cx, &copy, &home)).await.map_err(Failure::unavailable)?.is_some())
 }
 
 /// Like [`status`], but fails if the cell could not import the account's queues.

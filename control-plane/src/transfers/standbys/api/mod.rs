@@ -176,7 +176,10 @@ async fn remove(
     State(cx): State<Context>,
     Path((account, cell)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
-    propose(&cx, StandbyCommand::RemoveStandby { account: extract::id(&account)?, cell: extract::id(&cell)? }).await?;
+    let account = extract::id(&account)?;
+    let cell = extract::id(&cell)?;
+    moves::plan::lost_changes::dismiss_if_reported(&cx, account, &cell).await?;
+    propose(&cx, StandbyCommand::RemoveStandby { account, cell }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

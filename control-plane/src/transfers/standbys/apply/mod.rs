@@ -180,8 +180,8 @@ fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
             ),
         );
     }
-    let until = if set.format >= V13 { set.time() } else { copy.until };
-    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, until, trouble: None, ..copy }))?;
+
+    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
     Ok(Done::Ok)
 }
 
@@ -236,8 +236,8 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
         moves::apply::leave_target(set, (id, Some(&account)), &other)?;
     }
     let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
-    // The silent cell may have reached later epochs than a recovered directory knows, and must not win when it returns.
-    let epoch = Epoch(epoch.0 + read::hold(set.view)?.map_or(0, |_| EPOCHS_SKIPPED_ON_HOLD));
+
+    let epoch = read::hold(set.view)?.map_or(epoch, |_| epoch_on_hold(set, epoch));
     let step = Step::Switched { claims: set.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
     let room = switchover.map(|record| record.room).unwrap_or_default();
@@ -257,6 +257,14 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
     set.put_or_delete(keys::failover(id, &from), Some(&failover));
     Ok(Done::Ok)
+}
+
+/// A silent cell may have reached later epochs than a recovered directory knows, and must not win when it returns.
+/// The gap grows with time, because that cell may itself have taken over during a recovery from the same snapshot.
+fn epoch_on_hold(set: &ChangeSet<'_>, known: Epoch) -> Epoch {
+    let seconds = if set.format >= V13 { set.time().0 / 1_000 } else { 0 };
+    let gaps = seconds.saturating_sub(known.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
+    Epoch(known.0 + gaps * EPOCHS_SKIPPED_ON_HOLD)
 }
 
 /// Changes the record of a failover, unless its list of unsent changes is done or another failover has replaced it.

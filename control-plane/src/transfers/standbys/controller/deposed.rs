@@ -19,7 +19,7 @@ use crate::{
         standbys::{RESCUE_PAGE_TRIES, RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
     },
     transfers::{
-        moves::controller::jobs,
+        moves::{controller::jobs, plan::lost_changes},
         standbys::{
             command::StandbyCommand,
             plan::LastFailover,
@@ -60,6 +60,7 @@ pub(super) async fn depose(
     let is_on_hold = read::is_on_hold(&view)?;
     let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
+    let started_at = cx.env.clock.wall();
     let deposed = async {
         if is_purged {
             check_unlocked(cx, old).await?;
@@ -100,6 +101,9 @@ pub(super) async fn depose(
         };
         if is_fenced && cx.cells.addresses(&old.cell).map_err(transient)?.is_some() {
             restrictions::record_rescue(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
+        }
+        if !is_purged {
+            lost_changes::dismiss(cx, old.account, &old.cell, started_at).await.map_err(transient)?;
         }
         if is_fenced {
             let terms = Terms { served_from: served_from.unwrap_or(0), ..Terms::default() };
@@ -154,7 +158,7 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
 }
 
 /// Succeeds only if the serving cell has all versions and messages of the deposed one.
-async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
+pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
     let why = match copy_all(cx, pass).await {
         Ok(None) => return Ok(()),

@@ -81,7 +81,10 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
         series.check(target, &target.call::<Status>(&drop).await?)?;
         FailPoint::MoveStep.pass();
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
-        let source = Source::Copy(failover.map_err(transient)?.and_then(|failover| failover.in_sync));
+        let failover = failover.map_err(transient)?;
+        // A failover to a stale copy has its list of unsent changes closed from the start.
+        let followed = failover.as_ref().filter(|failover| failover.unsent.is_none()).map(|_| state.from.clone());
+        let source = Source::Copy { in_sync: failover.and_then(|failover| failover.in_sync), followed };
         status = activation::activate(cx, target, source, began, state.home().1, claims).await?;
         FailPoint::MoveStep.pass();
     }

@@ -1,6 +1,9 @@
 //! Saves the writes of a written-off cell whose nodes return. Its accounts are deposed as after a failover.
 
-use super::{deposed::depose, propose};
+use super::{
+    deposed::{self, depose},
+    propose,
+};
 use crate::{
     context::{
         Context,
@@ -11,11 +14,16 @@ use crate::{
         record::gone::{Rescue, WrittenOffCell},
     },
     limits::standbys::WRITTEN_OFF_POLL,
-    transfers::standbys::command::StandbyCommand,
+    transfers::{moves::plan::lost_changes, standbys::command::StandbyCommand},
 };
+use anyhow::Context as _;
 use bulkhead_api::{CellNode, CellState};
-use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{Order, call::Terms};
+use bulkhead_model::{AccountId, CellId, Epoch, api::cell::CopyKind};
+use bulkhead_moves::{
+    Order,
+    call::Terms,
+    rescue::{self, Search},
+};
 use futures::{FutureExt as _, future::join_all};
 
 pub struct RescueWrittenOff(pub Context);
@@ -66,24 +74,49 @@ async fn has_data(cx: &Context, cell: &CellId, node: &CellNode) -> bool {
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+    let mut result = Ok(());
     for copy in cx.cells.held_copies(cell).await? {
-        let account = copy.account.account;
-        // A standby that was lost together with its source may be newer than the backup.
-        if let Some(source) = copy.follows.filter(|_| copy.is_complete)
-            && read::written_off(&cx.directory.view().await?, account)?.is_some_and(|known| known.cell == source)
-        {
-            let link = cx.cells.paired_link(cell, account, None).await?;
-            let epoch = Epoch(copy.account.epoch.0 + 1);
-            link.activate_outdated(copy.account.epoch, epoch, Terms::default()).await?;
-            link.order(Order::Fence { epoch }, Terms::default()).await?;
+        if copy.is_complete && matches!(copy.kind, CopyKind::Standby | CopyKind::Move) {
+            let account = copy.account.account;
+            let saved = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
+            result = result.and(saved.map_err(|why| why.context(format!("account {account}"))));
         }
     }
 
-    let mut result = Ok(());
     for account in cx.cells.held_accounts(cell).await?.into_iter().map(|held| held.account) {
         result = result.and(save(cx, cell, account).await.map_err(|why| why.context(format!("account {account}"))));
     }
     result
+}
+
+/// A standby or a kept copy may have changes that the account has lost since.
+async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, began: Epoch) -> anyhow::Result<()> {
+    let copy = cx.cells.paired_link(cell, account, None).await?;
+    let view = cx.directory.view().await?;
+    let record = read::account(&view, account)?;
+    let is_purged = read::tombstones::purged(&view, account)?.is_some();
+    drop(view);
+
+    if let Some(record) = record {
+        let home = cx.cells.link(&record.cell, account).await?.context("its cell is being written off")?;
+        let started_at = cx.env.clock.wall();
+        if let Some(suspicion) = lost_changes::suspect(cx, &copy, &home).await? {
+            let pass = rescue::Rescue {
+                deposed: &copy,
+                home: &home,
+                search: Some(Search::ALL),
+                failed_over: suspicion.lost_at,
+            };
+            deposed::rescue(cx, pass).await?;
+            lost_changes::dismiss(cx, account, cell, started_at).await?;
+        }
+    } else if !is_purged {
+        // Only a fenced account can be copied out of the cell.
+        let epoch = Epoch(began.0 + 1);
+        copy.activate_outdated(began, epoch, Terms::default()).await?;
+        copy.order(Order::Fence { epoch }, Terms::default()).await?;
+    }
+    Ok(())
 }
 
 async fn save(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {

@@ -6,16 +6,20 @@ use crate::{
     directory::read,
 };
 use bulkhead_api::InSync;
-use bulkhead_model::{ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Subject};
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Subject};
 use bulkhead_moves::{
     Link,
     call::{Failure, Status, Terms},
 };
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Source {
     /// A copy is recent, so its replication rules and webhooks continue unless they are known to be removed.
-    Copy(Option<InSync>),
+    Copy {
+        in_sync: Option<InSync>,
+        /// The cell that has lost the account, unless the copy had stopped following it.
+        followed: Option<CellId>,
+    },
     /// With the time of the backup.
     Backup(Timestamp),
 }
@@ -30,19 +34,17 @@ pub async fn activate(
     claims: ClaimId,
 ) -> Result<Status, Failure> {
     let Link { account, cell, .. } = link;
-    let complete_until = match source {
-        Source::Copy(in_sync) => in_sync.map(|in_sync| in_sync.at).unwrap_or_default(),
-        Source::Backup(at) => at,
+    let pauses_deliveries = matches!(source, Source::Backup(_));
+    let (since, feed) = match source {
+        Source::Copy { in_sync, followed } => {
+            (in_sync.map(|in_sync| in_sync.at).unwrap_or_default(), confirm_feed(cx, link, followed).await?)
+        }
+        Source::Backup(at) => (at, None),
     };
-    let loss = Loss {
-        since: complete_until,
-        cell: cx.cells.source_of_copy(cell, *account).await.map_err(transient)?,
-        position: link.status().await?.read_to.unwrap_or(0),
-    };
+    let loss = Loss { since, cell: feed, position: link.status().await?.read_to.unwrap_or(0) };
     record_loss(&cx.directory, *account, loss, cx.env.clock.wall()).await.map_err(transient)?;
 
     let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account));
-    let pauses_deliveries = matches!(source, Source::Backup(_));
     let activation =
         Activation { began, epoch, claims, restrictions: restrictions.map_err(transient)?, pauses_deliveries };
     if cx.cells.activate(cell, *account, &activation).await.map_err(transient)? {
@@ -58,6 +60,13 @@ pub async fn activate(
         return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
     }
     link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await
+}
+
+/// A recovered directory can only guess which cell a copy has followed.
+async fn confirm_feed(cx: &Context, copy: &Link, recorded: Option<CellId>) -> Result<Option<CellId>, Failure> {
+    let reported = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?;
+    let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(transient)?;
+    Ok(recorded.filter(|cell| !is_on_hold && reported.is_none_or(|source| source == *cell)))
 }
 
 fn transient(error: impl ToString) -> Failure {

@@ -5,11 +5,14 @@ pub(crate) mod names;
 
 use crate::{
     context::Context,
-    directory::{read, record::moves::FailoverRecord},
+    directory::{
+        read,
+        record::{gone, moves::FailoverRecord},
+    },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
-    Link,
+    Link, Presence,
     call::Failure,
     rescue::{Rescue, Search},
 };
@@ -36,21 +39,28 @@ impl LastFailover {
 
     /// A pass over the versions that changed after the standby's position, or over all versions if that position is unknown or says too little.
     pub fn rescue<'l>(&self, deposed: &'l Link, home: &'l Link) -> Rescue<'l> {
-        let placed = self.record.as_ref().and_then(|record| Some((record.at, record.position.clone()?)));
-        let failed_over = placed.as_ref().map(|(at, _)| *at);
-        let feed = placed.filter(|_| self.has_all_sent).map(|(_, position)| Search::Feed(position.into()));
+        let failed_over = self.record.as_ref().map(|record| record.at);
+        let position = self.record.as_ref().and_then(|record| record.position.clone());
+        let feed = position.filter(|_| self.has_all_sent).map(|position| Search::Feed(position.into()));
         Rescue { deposed, home, search: Some(feed.unwrap_or(Search::ALL)), failed_over }
     }
 }
 
-/// A link to the cell with which an account was written off, if that cell has returned.
+/// A link to a returned cell that has a written-off account. The account's own cell is preferred.
 pub async fn returned_home(cx: &Context, account: AccountId) -> Result<Option<Link>, Failure> {
-    let find = || {
-        let Some(record) = read::written_off(&cx.directory.local_view(), account)? else { return Ok(None) };
-        cx.cells.returned_nodes(&record.cell).map(|nodes| nodes.map(|_| record.cell))
-    };
-    match find().map_err(|error| Failure::Transient(error.to_string()))? {
-        Some(cell) => cx.cells.paired_link(&cell, account, None).await.map(Some),
-        None => Ok(None),
+    let transient = |error: StoreError| Failure::Transient(error.to_string());
+    let view = cx.directory.local_view();
+    let Some(record) = read::written_off(&view, account).map_err(transient)? else { return Ok(None) };
+    let mut cells = read::written_off_cells(&view).map_err(transient)?;
+    drop(view);
+
+    cells.retain(|(_, known)| matches!(known.rescue, gone::Rescue::Running(_)));
+    cells.sort_by_key(|(cell, _)| *cell != record.cell);
+    for (cell, _) in cells {
+        let link = cx.cells.paired_link(&cell, account, None).await?;
+        if cell == record.cell || matches!(link.status().await?.presence, Presence::Fenced { .. }) {
+            return Ok(Some(link));
+        }
     }
+    Ok(None)
 }

@@ -1,0 +1,225 @@
+//! Finds out whether a copy has changes that its account has lost. Whatever deletes or replaces a copy asks here first.
+//!
+//! Each loss is recorded among the account's restrictions. A copy is compared by its position if the loss names a
+//! feed, and otherwise by its versions and messages.
+
+use crate::{
+    accounts::plan::restrictions,
+    cell_client::CellError,
+    context::Context,
+    directory::{
+        DirectoryError, read,
+        record::moves::{CopyState, DECISION_NEEDED, Phase},
+        rules::cell,
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Epoch, Timestamp,
+    api::cell::AccountLocks,
+    restrictions::{Restrictions, Subject},
+};
+use bulkhead_moves::{
+    Link, Presence,
+    call::{Call, Failure},
+    rescue::{Rescue, Search},
+};
+use bulkhead_replica::{Reader, StoreError};
+
+/// A loss whose changes a copy may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Suspicion {
+    /// The positions cannot be compared.
+    needs_scan: bool,
+    pub lost_at: Option<Timestamp>,
+}
+
+/// Fails with the reason for keeping a copy that may have the only instance of some writes.
+pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure> {
+    let Link { account, cell, .. } = copy;
+    let started_at = cx.env.clock.wall();
+    let Some(suspicion) = suspect(cx, copy, home).await? else { return Ok(()) };
+
+    let why = format!(
+        "{DECISION_NEEDED}: this copy has writes that never reached the account's present state. To use them, stop \
+         cell {} and run `bulkhead account failover {account} --to {cell} --force`. To discard them, use `bulkhead \
+         account standby remove` or `bulkhead account moves release`",
+        home.cell
+    );
+    let record = read::moves::copy(&cx.directory.local_view(), *account, cell).map_err(transient)?;
+    let is_reported = record.is_some_and(|record| record.trouble.as_ref() == Some(&why));
+    if is_reported || !suspicion.needs_scan || has_other_writes(copy, home).await? {
+        return Err(Failure::Transient(why));
+    }
+    dismiss(cx, *account, cell, started_at).await.map_err(transient)
+}
+
+/// Fails if the copy of a purged account may have locked versions that the purge did not see.
+pub async fn check_purged(cx: &Context, copy: &Link, read_to: Option<u64>) -> Result<(), Failure> {
+    let Link { account, cell, .. } = copy;
+    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
+    let known =
+        read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account)).map_err(transient)?;
+
+    if compare(&known, &held, cell, None, read_to).is_none()
+        || cx.cells.all_locks(cell, *account).await.map_err(transient)? == AccountLocks::default()
+    {
+        return Ok(());
+    }
+    Err(transient(format!(
+        "{DECISION_NEEDED}: no cell serves the account because it was purged, but this copy stays until its object \
+         locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
+    )))
+}
+
+async fn has_other_writes(copy: &Link, home: &Link) -> Result<bool, Failure> {
+    let mut pass = Rescue { deposed: copy, home, search: Some(Search::ALL), failed_over: None };
+    while let Some(lacking) = pass.lacking().await? {
+        if !lacking.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Records that the copy in `cell` need not be kept for the losses up to `until`.
+pub async fn dismiss(cx: &Context, account: AccountId, cell: &CellId, until: Timestamp) -> Result<(), DirectoryError> {
+    let mut entries = Restrictions::default();
+    entries.impose(dismissal(cell), until);
+    entries.lift(dismissal(cell));
+    restrictions::import(&cx.directory, account, None, &entries).await.map(drop)
+}
+
+/// Removing a copy gives up its writes only if the operator has been told about them.
+pub async fn dismiss_if_reported(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), DirectoryError> {
+    if read::moves::copy(&cx.directory.view().await?, account, cell)?.is_some_and(|copy| copy.needs_decision()) {
+        dismiss(cx, account, cell, cx.env.clock.wall()).await?;
+    }
+    Ok(())
+}
+
+/// A loss that no position in the cell lies beyond.
+fn dismissal(cell: &CellId) -> Subject {
+    Subject::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
+}
+
+/// Compares a copy with the account's losses, without reading its contents.
+pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Suspicion>, Failure> {
+    let status = copy.status().await?;
+    let Presence::Copy { began } = status.presence else { return Ok(None) };
+    let follows = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?;
+    let (held, known) = read_restrictions(cx, copy, home).await.map_err(transient)?;
+
+    let mut suspicion = compare(&known, &held, &copy.cell, follows.as_ref(), status.read_to);
+    // Before format 13, losses were not recorded.
+    if !known.entries().any(|(subject, _)| subject.is_loss()) {
+        let view = cx.directory.view().await.map_err(transient)?;
+        let is_missing = is_source_missing(&view, copy, began, follows, &home.cell).map_err(transient)?;
+        if is_missing && status.read_to > home.status().await?.read_to {
+            suspicion = Some(Suspicion { needs_scan: false, lost_at: None });
+        }
+    }
+
+    // An incomplete copy cannot be served, however far it has read.
+    let is_incomplete = suspicion.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
+    Ok(suspicion.filter(|_| !is_incomplete))
+}
+
+/// Returns the restrictions of the copy, and all that are known. The directory takes over any that it lacks.
+async fn read_restrictions(cx: &Context, copy: &Link, home: &Link) -> Result<(Restrictions, Restrictions), CellError> {
+    let account = copy.account;
+    let held = cx.cells.restrictions(&copy.cell, account).await?;
+    let recorded = read::restrictions(&cx.directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+
+    let known = recorded.merge(&held).merge(&cx.cells.restrictions(&home.cell, account).await?);
+    if known != recorded {
+        restrictions::import(&cx.directory, account, None, &known).await?;
+    }
+    Ok((held, known))
+}
+
+/// A copy that holds the record of a loss has followed the account since, so only the other losses count.
+fn compare(
+    known: &Restrictions,
+    held: &Restrictions,
+    cell: &CellId,
+    follows: Option<&CellId>,
+    read_to: Option<u64>,
+) -> Option<Suspicion> {
+    let dismissed_until = known.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let open = known.newer_than(held).filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
+
+    let suspicions = open.entries().filter_map(|(subject, entry)| {
+        let needs_scan = match subject {
+            Subject::LostChanges { cell: Some(source), position }
+                if follows.is_none_or(|cell| cell == source) && read_to > Some(*position) =>
+            {
+                false
+            }
+            Subject::LostChanges { cell: None, .. } => true,
+            // The record of a loss may be among the dropped entries.
+            Subject::Forgotten if entry.imposed > held.latest() => true,
+            _ => return None,
+        };
+        Some(Suspicion { needs_scan, lost_at: Some(entry.imposed) })
+    });
+    suspicions.min()
+}
+
+/// Whether the cell that a copy was following has lost the account, and its unsent writes were not saved.
+fn is_source_missing(
+    view: &dyn Reader,
+    copy: &Link,
+    began: Epoch,
+    follows: Option<CellId>,
+    home: &CellId,
+) -> Result<bool, StoreError> {
+    let record = read::moves::copy(view, copy.account, &copy.cell)?;
+    if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
+        return Ok(false);
+    }
+
+    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    if let Some((from, record)) = last.filter(|(_, record)| record.to == *home && began <= record.epoch) {
+        return Ok(record.unsent.is_none() && from != copy.cell);
+    }
+
+    // A recovered directory may have no record of the failover.
+    let Some(source) = follows.filter(|source| source != home) else { return Ok(false) };
+    let is_gone = read::cell(view, &source)?.is_none_or(|known| !cell::runs(&known.state));
+    Ok(is_gone
+        || read::moves::copy(view, copy.account, &source)?.is_some_and(|one| one.phase() == Some(Phase::Deposed)))
+}
+
+fn transient(error: impl ToString) -> Failure {
+    Failure::Transient(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cell(name: &str) -> CellId {
+        name.parse().expect("a cell's name")
+    }
+
+    /// For a copy in c2 that has read the feed of c1 up to position 5.
+    fn needs_scan(subject: Subject, dismissed_until: u64) -> Option<bool> {
+        let mut known = Restrictions::default();
+        known.impose(dismissal(&cell("c2")), Timestamp(dismissed_until));
+        known.impose(subject, Timestamp(10));
+
+        compare(&known, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5)).map(|one| one.needs_scan)
+    }
+
+    #[test]
+    fn copy_is_compared_by_position_only_within_one_feed() {
+        let loss = |source: Option<&str>, position| Subject::LostChanges { cell: source.map(cell), position };
+
+        assert_eq!(needs_scan(loss(Some("c1"), 4), 9), Some(false));
+        assert_eq!(needs_scan(loss(Some("c1"), 4), 10), None);
+        assert_eq!(needs_scan(loss(Some("c1"), 5), 9), None);
+        assert_eq!(needs_scan(loss(Some("c3"), 4), 9), None);
+        assert_eq!(needs_scan(loss(None, 5), 9), Some(true));
+        assert_eq!(needs_scan(Subject::Forgotten, 9), Some(true));
+    }
+}
