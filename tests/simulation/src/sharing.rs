@@ -202,8 +202,10 @@ impl SharedObjects {
 pub fn stored_twice(view: &dyn Reader, account: AccountId) -> Vec<BlobId> {
     let mut found = sharing::duplicates(view, account);
     // The cell that wrote an inline body does not know its bucket, so the first copy that arrives from another cell cannot share it.
-    let is_own_inline = |origin| view.get(inline::FAMILY, &inline::key(origin)).expect("memory").is_some();
-    found.retain(|origin, blobs| blobs.len() > 2 || !blobs.contains(origin) || !is_own_inline(*origin));
+    let is_inline = |origin| view.get(inline::FAMILY, &inline::key(origin)).expect("memory").is_some();
+    found.retain(|origin, blobs| blobs.len() > 2 || !blobs.contains(origin) || !is_inline(*origin));
+    // A body that a full cell has stored as a chunk is kept beside its inline form.
+    found.retain(|_, blobs| blobs.len() > 2 || blobs.iter().filter(|blob| is_inline(**blob)).count() != 1);
     found.into_keys().collect()
 }
 

@@ -5,6 +5,7 @@ use crate::{
     fleet::{
         history::{DAY, MINUTE},
         operator::WAIT,
+        oracle::exemptions,
         plan::ACCOUNTS,
         programs::{admin, number},
         scenario::Fleet,
@@ -51,7 +52,10 @@ impl Feature for Leaks {
 
     /// This takes a quarter of a run's time, so only some seeds do it.
     async fn tear_down(&self, fleet: &Fleet) {
-        if fleet.seed % 4 != 2 || (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["hold"])) {
+        if fleet.seed % 4 != 2
+            || exemptions::may_have_rollout_object(&fleet.history())
+            || (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["hold"]))
+        {
             return;
         }
         fleet.jump(61 * DAY).await;

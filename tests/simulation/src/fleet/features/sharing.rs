@@ -15,6 +15,7 @@ use crate::{
 use async_trait::async_trait;
 use bulkhead_api::Standby;
 use bulkhead_cell_index::{
+    bookkeeping::BlobState,
     copy::contents,
     format, keys,
     record::{BlobId, Object},
@@ -101,7 +102,9 @@ impl Feature for Sharing {
                 let (id, mut duplicates) = (fleet.id(account), stored_twice(&view, fleet.id(account)));
                 duplicates.retain(|origin| !is_unsent(&view, id, *origin));
                 fleet.require(duplicates.is_empty(), Rule::Space, || {
-                    format!("{id} has grown on host {host}: {duplicates:?}")
+                    let mut copies = sharing::shared_blobs(&view);
+                    copies.retain(|_, copy| duplicates.contains(&copy.origin));
+                    format!("{id} has grown on host {host}: {duplicates:?}, stored as {copies:?}")
                 });
             }
             for (blob, one) in
@@ -121,7 +124,7 @@ impl Feature for Sharing {
         }
         count_rewrites(fleet).await;
         let has_holds = (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["hold"]));
-        if fleet.seed % 8 != 1 || has_holds {
+        if fleet.seed % 8 != 1 || has_holds || exemptions::may_have_rollout_object(&fleet.history()) {
             return;
         }
         fleet.jump(61 * DAY).await;
@@ -144,8 +147,14 @@ impl Feature for Sharing {
                 for family in [keys::blobs::FAMILY, keys::inline::FAMILY] {
                     let mut cursor = view.cursor(family);
                     cursor.seek(&[]).expect("memory");
-                    if cursor.entry().is_some() {
-                        return Err(format!("host {host} still has rows in {}", family.name));
+                    if let Some((key, value)) = cursor.entry() {
+                        let blob = keys::blobs::blob(key).expect("a blob id");
+                        let state = format::decode::<BlobState>(value).ok();
+                        let shares = keys::undo::shares(blob).get(&view);
+                        return Err(format!(
+                            "host {host} still has {blob:?} in {}: {state:?}, {shares:?}",
+                            family.name
+                        ));
                     }
                 }
             }

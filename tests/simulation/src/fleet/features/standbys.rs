@@ -13,6 +13,7 @@ use crate::fleet::{
 };
 use async_trait::async_trait;
 use bulkhead_api::{Moves, Standby, StandbyState};
+use bulkhead_control_plane::directory::record::moves::DECISION_NEEDED;
 use serde_json::Value;
 
 pub struct Standbys;
@@ -65,6 +66,9 @@ impl Feature for Standbys {
             let (account, why) = (fleet.index(id), why.unwrap_or_default());
             if fleet.account(account).await?.is_none() {
                 result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {why}"));
+            }
+            if why.starts_with(DECISION_NEEDED) {
+                result = Err(format!("the copy of {id} in {cell} is kept: {why}"));
             }
             if why.contains("no cell serves") || why.contains("has not finished") {
                 if !fail_over(fleet, account, &format!("--to {cell} --force")).await && is_stuck {

@@ -44,13 +44,11 @@ impl Feature for WrittenOff {
             let health = fleet.execute("health").await.text;
             let homeless =
                 (0..ACCOUNTS).find(|account| health.contains(&format!("standby add {} --to CELL", fleet.id(*account))));
-            if let Some(account) = homeless
-                && !bring_back(fleet, account).await
-            {
-                return Ok(false);
+            if let Some(account) = homeless {
+                bring_back(fleet, account).await?;
             }
 
-            let is_blocked = ["cannot be copied", "object locks"].iter().any(|why| health.contains(why));
+            let is_blocked = exemptions::may_stay_in_returned_cell(&health);
             if is_blocked || !health.contains("may hold writes") { Ok(!is_blocked) } else { Err(health) }
         };
         let ended = fleet.within(90_000, has_ended).await;
@@ -66,22 +64,25 @@ impl Feature for WrittenOff {
     }
 }
 
-/// Copies an account out of the returned cell. Returns false if no cell accepts it.
-async fn bring_back(fleet: &Fleet, account: usize) -> bool {
+/// Copies an account out of the returned cell.
+async fn bring_back(fleet: &Fleet, account: usize) -> Result<(), String> {
     let id = fleet.id(account);
     if fleet.execute(&format!("account show {id}")).await.is_done() {
-        return true;
+        return Ok(());
     }
 
+    let mut refusals = String::new();
     for Cell { cell, .. } in fleet.read::<Vec<Cell>>("cell list").await {
-        if fleet.execute(&format!("account standby add {id} --to {cell} --wait 30")).await.is_done() {
+        let added = fleet.execute(&format!("account standby add {id} --to {cell} --wait 30")).await;
+        if added.is_done() {
             let is_served = standbys::fail_over(fleet, account, &format!("--to {cell} --force")).await;
             fleet
                 .require(is_served, Rule::Settles, || format!("account {id} does not fail over to its copy in {cell}"));
             fleet.history_mut().missing.retain(|other| *other != account);
             fleet.count(BROUGHT_BACK.into());
-            return true;
+            return Ok(());
         }
+        refusals += &added.text;
     }
-    false
+    Err(refusals)
 }

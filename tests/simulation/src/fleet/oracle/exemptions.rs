@@ -64,6 +64,12 @@ pub fn may_have_forgotten_write_off(history: &History) -> bool {
     history.since(0, 0, &["recover"])
 }
 
+/// A damaged write cannot be copied out of a returned cell, and a locked one of a purged account has nowhere to go.
+/// Both stay in that cell, and `health` says so.
+pub fn may_stay_in_returned_cell(health: &str) -> bool {
+    ["cannot be copied", "object locks"].iter().any(|why| health.contains(why))
+}
+
 /// A recovered directory may lack a standby in a lost cell. Since nobody knows that it is gone, the account's cell
 /// keeps relaying, which is slower but safe.
 pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
@@ -71,9 +77,16 @@ pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
     !history.lost.is_empty() && added.any(|added| history.since(added.began, account, &["recover"]))
 }
 
+/// A recovered directory does not know of a rollout that was under way. Its last test object stays until the next one.
+pub fn may_have_rollout_object(history: &History) -> bool {
+    history.of(0, &["upgrade"]).any(|upgrade| history.since(upgrade.began, 0, &["recover"]))
+}
+
 /// Unsent writes are saved at their full size. Once merged, they cannot be told from other versions.
+/// A restored version cannot share a damaged blob, which an older version still references.
 pub fn may_have_duplicate_blobs(history: &History, account: usize) -> bool {
     history.since(0, account, &["merge"])
+        || ["damage-chunk", "restore-objects"].iter().all(|kind| history.since(0, account, &[kind]))
 }
 
 /// A correct warning that the simulated operator leaves alone. This never excuses a missing warning.
