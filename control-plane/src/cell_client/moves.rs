@@ -27,7 +27,7 @@ impl Cells {
     /// The nodes of a written-off cell, while its writes are being saved.
     pub fn returned_nodes(&self, id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
         let known = read::written_off_cell(&self.directory.local_view(), id)?;
-        Ok(known.filter(|known| matches!(known.rescue, Rescue::Running(_))).map(|known| known.nodes))
+        Ok(known.filter(|known| matches!(known.rescue, Rescue::Running(_) | Rescue::Saved)).map(|known| known.nodes))
     }
 
     /// The admin APIs of a cell that is in service or has returned.

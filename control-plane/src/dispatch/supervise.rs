@@ -88,7 +88,7 @@ impl Supervisor {
                 .cells
                 .returned_nodes(id)
                 .map_err(transient)?
-                .filter(|_| matches!(grant, Grant::SendUnsent | Grant::Export { .. }));
+                .filter(|_| matches!(grant, Grant::SendUnsent | Grant::Export { .. } | Grant::RepairDamaged));
             let record = read::cell(&view, id)
                 .map_err(transient)?
                 .filter(|record| cell::runs(&record.state) || returned.is_some());

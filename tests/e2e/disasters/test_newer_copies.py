@@ -2,7 +2,10 @@
 
 import pytest
 from support.disasters import PoweredOffCell, back_up, health, recover_directory_on_hold, snapshot, write_off
+from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, wait
+from support.identities import create_user
+from support.policies import allow, policy
 from support.unsent import merge
 
 pytestmark = pytest.mark.release
@@ -153,3 +156,64 @@ def test_copy_that_was_released_before_a_loss_needs_another_release(fleet, accou
     wait("the warning", lambda: "never reached" in health(fleet))
     fleet.run("account", "moves", "release", account.id)
     assert not fleet.json("account", "moves")["copies"]
+
+
+@one_cell
+def test_failover_that_the_directory_forgot_leaves_its_writes_and_revocations(fleet, account):
+    add_standbys(fleet, account)
+    user = create_user(account, "leaver", policy(allow()))
+    back_up(fleet, account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c1")
+    fail_over(fleet, account, "c3")
+    write_late(fleet, account, "c4")
+    fleet.nodes("kill", "c4")
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    back_up(fleet, account)
+    fleet.nodes("kill", "c3")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c1")
+    recover_directory_on_hold(fleet, older)
+
+    wait("the revocation from the backup", lambda: outcome(user.s3.list_buckets) == DENIED)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", "c3", "--yes", "--wait", 0))
+    fleet.nodes("start", "c4")
+
+    wait("the warning", lambda: "never reached" in health(fleet))
+    wait("its object", lambda: fleet.objects("c4") == 1)
+
+
+@one_cell
+def test_locked_version_of_a_purged_account_is_copied_out_of_a_returned_cell(fleet, account):
+    machines = lose_write_that_c4_has(fleet, account)
+    write_off(fleet, "c4")
+    fleet.run("account", "delete", account.id, "--purge", "--now", "--yes")
+
+    with machines.powered_on():
+        wait("the advice", lambda: f"account standby add {account.id}" in health(fleet))
+        fleet.run("account", "standby", "add", account.id, "--to", "c3", "--wait", DEADLINE_SECONDS)
+        wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c3", "--force", "--yes"))
+
+    wait("the object", lambda: (account.cell(), fleet.objects("c3")) == ("c3", 1))
+
+
+def test_returned_cell_is_searched_again_if_its_saved_writes_are_lost(fleet, account):
+    first = account.cell()
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev")
+    account.bucket("data", lock=True)
+    back_up(fleet, account)
+    fleet.run("backup", "stop", account.id)
+    write_late(fleet, account, first)
+    machines = PoweredOffCell(fleet, first)
+    write_off(fleet, first)
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    with machines.powered_on():
+        wait("the first rescue", lambda: "its writes have been saved" in health(fleet))
+        write_off(fleet, account.cell())
+        fleet.run("backup", "restore", account.id, "--yes")
+        wait("the second rescue", lambda: fleet.objects(account.cell()) == 1)
+
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", LATE)

@@ -2,6 +2,7 @@
 
 pub mod deliver;
 pub mod locks;
+pub mod lost_changes;
 pub mod queues;
 pub mod restrictions;
 pub mod unsent;

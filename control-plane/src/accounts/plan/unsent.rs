@@ -1,10 +1,10 @@
 //! Reads an account's unsent writes after a failover.
 
 use crate::{
+    accounts::plan::lost_changes::may_be_ahead,
     context::Context,
     directory::{command::Refusal, read, record::moves::Phase},
     http::error::Failure,
-    transfers::moves::plan::may_be_ahead,
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Subject};
 use bulkhead_moves::{Link, call, rescue};

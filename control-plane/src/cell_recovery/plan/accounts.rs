@@ -256,8 +256,10 @@ pub async fn restrict(
 ) -> Result<(), CheckError> {
     let account = unchecked.account;
     copies::import_last_backup(cx, cell, account).await?;
-    let loss =
-        restrictions::Loss { since: recovery.last_change, cell: Some(cell.clone()), position: unchecked.feed_end };
+
+    // A directory on hold cannot rule out that the account had left the cell.
+    let feed = (!read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
+    let loss = restrictions::Loss { since: recovery.last_change, cell: feed, position: unchecked.feed_end };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
     Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)
 }

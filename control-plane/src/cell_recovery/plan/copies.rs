@@ -8,7 +8,6 @@ use crate::{
         record::moves::{CopyRecord, CopyState},
     },
     limits::CELL_CALL_DEADLINE,
-    recovery::plan::notes,
     transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
@@ -83,7 +82,7 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
     if !read::is_on_hold(&cx.directory.view().await?).map_err(DirectoryError::from)? {
         return Ok(());
     }
-    let Some(target) = notes::backup_target(cx, cell).await? else { return Ok(()) };
+    let Some(target) = backups::plan::target::current(cx, cell).await? else { return Ok(()) };
 
     let stored =
         tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))

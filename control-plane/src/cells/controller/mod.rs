@@ -340,7 +340,8 @@ impl CellKeeper {
             if let Some(rescue) = rescue {
                 let has_data = status.is_ok_and(|status| !status.wiped && status.applied > 0);
                 let why = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
-                return (has_data && *rescue != Rescue::Ended && cell.nodes.contains(&node)).then_some(why);
+                return (has_data && !matches!(rescue, Rescue::Saved | Rescue::Ended) && cell.nodes.contains(&node))
+                    .then_some(why);
             }
             let held = self.cells.accounts_at(id, node.admin).await.and_then(|held| self.not_written_off(held));
             match held {

@@ -43,6 +43,8 @@ pub enum Rescue {
     Waiting,
     /// With the current step or obstacle.
     Running(String),
-    /// The writes were saved or given up.
+    /// The writes were given up.
     Ended,
+    /// The accounts have all of the writes, unless they lose them again.
+    Saved,
 }

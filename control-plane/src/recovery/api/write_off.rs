@@ -39,8 +39,12 @@ pub async fn begin(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Acce
         return Err(Failure::conflict(why));
     }
     let held = held.map_or_else(String::new, |held| format!("; last known size: {}", text::bytes(held.bytes)));
-    let note =
+    let mut note =
         format!("written off with {} and {}{held}", text::count(accounts, "account"), text::count(buckets, "bucket"));
+    if read::is_on_hold(&cx.directory.view().await?)? {
+        note += "; the recovered directory may not know all accounts that had moved here, and they now lack the writes \
+                 of that time; look for backups from this cell with `bulkhead backup list --stored`";
+    }
     let done = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
     operations::api::accepted(&cx, done).await
 }

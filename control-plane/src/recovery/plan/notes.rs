@@ -4,10 +4,7 @@
 
 use crate::{
     accounts::command::MergeRestrictions,
-    cell_client::CellError,
-    context::Context,
     directory::{
-        DirectoryError,
         command::{Command, Proposal, SetSetting},
         keys, read,
         record::{
@@ -39,7 +36,7 @@ use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stored as JSON. Fields may be added.
+/// Stored as JSON. Fields may be added. [`backups::plan::target::current`] reads the target too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notes {
@@ -143,21 +140,6 @@ pub fn forgotten(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Resul
 /// The cells that were last in service.
 pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
     newest(reports).cells
-}
-
-/// The backup target. A directory on hold has not yet taken over a later one, so `cell` is asked for it.
-pub async fn backup_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
-    let view = cx.directory.view().await?;
-    let plan = read::backups::plan(&view).map_err(DirectoryError::from)?;
-    if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
-        return Ok(plan.target);
-    }
-    drop(view);
-
-    let report = Report { configuration: cx.cells.held_configuration(cell).await?, ..Report::default() };
-    let notes = newest(&BTreeMap::from([(cell.clone(), report)]));
-    let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
-    Ok(notes.backup_target.filter(|_| is_later).or(plan.target))
 }
 
 /// Whether the backup target was set after the directory's data were written.

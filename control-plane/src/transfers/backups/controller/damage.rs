@@ -6,7 +6,7 @@
 use super::jobs::{access, unavailable};
 use crate::{
     context::{Context, controller::Controller},
-    directory::{read, rules::cell},
+    directory::{read, record::gone::Rescue, rules::cell},
     limits::{
         CELL_CALL_DEADLINE,
         damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN, SEARCH_PAUSE_MAX},
@@ -99,14 +99,17 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(Loss, LostChunk)>, Backu
     let (cells, mut calls) = (cx.directory.local_cells()?, Vec::new());
     for (id, record) in cells.iter() {
         let is_in_service = cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
-        if is_in_service && cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()) {
-            calls.push(try_join(
-                cx.cells.lost_chunks(id, &record.nodes),
-                cx.cells.unavailable_chunks(id, &record.nodes),
-            ));
-        }
+        let nodes = if is_in_service {
+            cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()).then(|| record.nodes.clone())
+        } else {
+            // One damaged object must not keep an account from being copied out of a returned cell.
+            let known = read::written_off_cell(&cx.directory.local_view(), id)?;
+            known.filter(|known| matches!(known.rescue, Rescue::Running(_))).map(|known| known.nodes)
+        };
+        calls.extend(nodes.map(|nodes| async move {
+            try_join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, &nodes)).await
+        }));
     }
-
     let mut chunks = Vec::new();
     for (lost, unavailable) in try_join_all(calls).await? {
         chunks.extend(lost.into_iter().map(|chunk| (Loss::Certain, chunk)));
@@ -133,7 +136,7 @@ async fn repair(
     loss: Loss,
     chunks: Vec<LostChunk>,
 ) -> Result<(), BackupError> {
-    let Some(link) = cx.cells.link(cell, account).await? else { return Ok(()) };
+    let link = cx.cells.paired_link(cell, account, None).await?;
     let (cells, target) = {
         let view = cx.directory.view().await?;
         (holders(&view, account)?, read::backups::plan(&view)?.target)

@@ -1,4 +1,4 @@
-//! Imports an account's restrictions from the backup target after the account has lost changes.
+//! Imports an account's restrictions from the backup target after the account or the directory has lost changes.
 //!
 //! A failover or a recovery tries that first, but does not wait for a target that may be lost as well.
 
@@ -9,9 +9,9 @@ use crate::{
         changes::{Change, Tracker},
         format, keys, read,
         record::gone::StoredRestrictions,
+        rules::cell::is_routed,
     },
     limits::RECONCILE_INTERVAL,
-    recovery::plan::notes,
     transfers::backups::{
         self,
         archive::{Archive, BackupError},
@@ -22,7 +22,7 @@ use bulkhead_replica::StoreError;
 use bulkhead_service::jobs::Job;
 use futures::FutureExt as _;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -32,15 +32,18 @@ pub struct ImportRestrictions {
     /// The time of each account's latest loss.
     losses: BTreeMap<AccountId, Timestamp>,
     pending: VecDeque<AccountId>,
+    /// Whether all accounts in the target were queued during the current hold.
+    has_listed: bool,
 }
 
 impl ImportRestrictions {
     pub fn new(cx: Context) -> Self {
         let records = Tracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
-        Self { cx, records, losses: BTreeMap::new(), pending: VecDeque::new() }
+        Self { cx, records, losses: BTreeMap::new(), pending: VecDeque::new(), has_listed: false }
     }
 
     fn find_new_losses(&mut self) -> Result<(), StoreError> {
+        let view = self.cx.directory.local_view();
         self.records.update(&self.cx.directory, |change| {
             let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
             let account = read::text_id("restrictions", key)?;
@@ -50,8 +53,10 @@ impl ImportRestrictions {
             if let Some(latest) = losses.map(|(_, entry)| entry.imposed).max()
                 && self.losses.insert(account, latest) != Some(latest)
                 && !self.pending.contains(&account)
+// Every backup imports the restrictions itself.
+&& backups::read::backup(&view, account)?.and_then(|record| record.backup.last).is_none_or(|last| last.at <= latest)
             {
-                self.pending.push_back(account);
+                self.pending.push_front(account);
             }
             Ok(())
         })
@@ -64,11 +69,25 @@ impl Job for ImportRestrictions {
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         self.find_new_losses()?;
+        let is_on_hold = read::is_on_hold(&self.cx.directory.local_view())?;
+        self.has_listed &= is_on_hold;
+        if is_on_hold
+            && !self.has_listed
+            && let Some(archive) = open_target(&self.cx).boxed().await?
+        {
+            let queued = BTreeSet::from_iter(self.pending.clone());
+            self.pending.extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
+            self.has_listed = true;
+        }
+
         let Some(&account) = self.pending.front() else { return Ok(RECONCILE_INTERVAL) };
 
         // An account that fails must not hold up the others.
         self.pending.rotate_left(1);
-        import(&self.cx, account, self.losses[&account]).boxed().await?;
+        if let Some(archive) = open_target(&self.cx).boxed().await? {
+            let stored = archive.restrictions(account, true).await?;
+            restrictions::import(&self.cx.directory, account, None, &stored).await?;
+        }
         self.pending.pop_back();
         Ok(Duration::ZERO)
     }
@@ -79,19 +98,13 @@ impl Controller for ImportRestrictions {
     const IS_WOKEN: bool = false;
 }
 
-async fn import(cx: &Context, account: AccountId, lost_at: Timestamp) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
-    let last_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
-    let record = read::account(&view, account)?;
-    drop(view);
+async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {
+    let cells = cx.directory.local_cells()?;
+    let serving = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.watch.outage(id).is_none());
+    let (cell, _) = serving.ok_or_else(|| BackupError::Unavailable("no cell is serving requests".into()))?;
 
-    // Every backup and restore imports the restrictions itself.
-    if last_backup.is_none_or(|last| last.at <= lost_at)
-        && let Some(record) = record
-        && let Some(target) = notes::backup_target(cx, &record.cell).await?
-    {
-        let stored = Archive::open(target, &cx.env).await?.restrictions(account, true).await?;
-        restrictions::import(&cx.directory, account, None, &stored).await?;
+    match backups::plan::target::current(cx, cell).await? {
+        Some(target) => Archive::open(target, &cx.env).await.map(Some),
+        None => Ok(None),
     }
-    Ok(())
 }

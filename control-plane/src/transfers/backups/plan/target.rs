@@ -3,22 +3,49 @@
 use super::propose;
 use crate::{
     accounts::plan::restrictions,
+    cell_client::CellError,
     context::Context,
-    directory::{format::V12, read},
+    directory::{DirectoryError, format::V12, read},
     transfers::backups::{
         archive::{Archive, BackupError, Chain, Note},
         command::BackupCommand,
     },
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
-use bulkhead_model::{AccountId, FleetId};
+use bulkhead_model::{AccountId, CellId, FleetId, Timestamp};
 use bulkhead_replica::Reader;
+use serde::Deserialize;
 
 /// # Errors
 /// When the directory cannot be read, or has no fleet id yet.
 pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
     let fleet = read::fleet(view)?.map(|fleet| fleet.id);
     fleet.ok_or_else(|| BackupError::Unavailable("the fleet id has not been created yet; try again in a moment".into()))
+}
+
+/// The part of a cell's recovery notes that describes the target.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NotedTarget {
+    backup_target: Option<BackupTarget>,
+    backup_target_since: Timestamp,
+}
+
+/// The backup target. A directory on hold has not yet taken over a later one, so `cell` is asked for it.
+pub async fn current(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
+    let view = cx.directory.view().await?;
+    let plan = read::backups::plan(&view).map_err(DirectoryError::from)?;
+    if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
+        return Ok(plan.target);
+    }
+    drop(view);
+
+    let Some(notes) = cx.cells.held_configuration(cell).await?.notes else { return Ok(plan.target) };
+    let noted: NotedTarget = serde_json::from_str(&notes)
+        .inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"))
+        .unwrap_or_default();
+    let is_later = plan.target.is_none() || plan.since < noted.backup_target_since;
+    Ok(noted.backup_target.filter(|_| is_later).or(plan.target))
 }
 
 /// Makes the archive writable.

@@ -5,7 +5,6 @@ use crate::{
     directory::{read, rules::cell::time},
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
-    recovery::plan::notes,
     transfers::{
         backups::{self, plan::target::last_backup},
         moves,
@@ -30,7 +29,7 @@ pub(super) async fn compare(
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
 
-    let Some(target) = notes::backup_target(cx, to).await? else { return Ok(None) };
+    let Some(target) = backups::plan::target::current(cx, to).await? else { return Ok(None) };
 
     let copied_to = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?.read_to;
     // A standby that is waiting for its rebuild has a position in the feed of an earlier cell.

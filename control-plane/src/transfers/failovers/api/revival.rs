@@ -34,7 +34,8 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
     let is_purged = read::tombstones::purged(&view, id)?.is_some();
     let named = copies.iter().find(|(cell, _)| wanted.force && wanted.to.as_ref() == Some(cell));
     let has_locked = named.is_some_and(|(cell, copy)| {
-        is_purged && (copy.phase() == Some(Phase::Deposed) || copy.needs_decision()) || home.as_ref() == Some(cell)
+        is_purged && (matches!(copy.phase(), Some(Phase::Deposed | Phase::Following)) || copy.needs_decision())
+            || home.as_ref() == Some(cell)
     });
     let from = read::written_off(&view, id)?.map(|record| record.cell);
     let Some(from) = from.or(wanted.to.clone().filter(|_| has_locked)) else { return Ok(None) };

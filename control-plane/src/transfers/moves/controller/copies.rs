@@ -4,6 +4,7 @@
 
 use super::{discards::Prover, jobs};
 use crate::{
+    accounts::plan::lost_changes,
     cell_client::CellError,
     context::{Context, workers::Failures},
     directory::{
@@ -12,11 +13,7 @@ use crate::{
     },
     dispatch::Job,
     limits::{COPY_EXPIRY_LOOK, COPY_RETRY_PAUSE},
-    transfers::moves::{
-        command::MoveCommand,
-        plan::{lost_changes, propose},
-        task::UpdateKeptCopy,
-    },
+    transfers::moves::{command::MoveCommand, plan::propose, task::UpdateKeptCopy},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{

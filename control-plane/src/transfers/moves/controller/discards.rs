@@ -4,15 +4,16 @@
 //! A missing directory record is not proof. Without proof the copy is kept, and the reason is recorded for the operator.
 
 use crate::{
+    accounts::plan::lost_changes,
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, read, record::moves::DECISION_NEEDED},
-    transfers::moves::plan::{lost_changes, pace},
+    transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link, Presence,
-    call::{Failure, Status},
+    call::Failure,
     discard::{DiscardProof, Verification},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -48,6 +49,14 @@ pub fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     ))
 }
 
+/// The reason for keeping a copy of a purged account.
+pub fn locked_copy(Link { account, cell, .. }: &Link) -> Failure {
+    Failure::Transient(format!(
+        "{DECISION_NEEDED}: no cell serves the account because it was purged, but its data stays until the object \
+         locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
+    ))
+}
+
 /// The reason for keeping a standby of an account that was lost and has been restored to `home`.
 pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failure {
     Failure::Transient(format!(
@@ -73,8 +82,8 @@ impl<'a> Prover<'a> {
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
         let (cx, account) = (self.cx, copy.account);
-        let Status { presence, read_to, .. } = match copy.status().await {
-            Ok(status) => status,
+        let presence = match copy.status().await {
+            Ok(status) => status.presence,
             Err(failure) => return Ok(Err(failure)),
         };
         let known = elsewhere(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
@@ -96,7 +105,10 @@ impl<'a> Prover<'a> {
                 return Ok(Err(Failure::Transient(why.into())));
             }
             (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => {
-                return Ok(Box::pin(lost_changes::check_purged(cx, copy, read_to)).await.map(|()| Some(proof)));
+                let is_locked = Box::pin(lost_changes::has_lost_locks(cx, copy)).await;
+                return Ok(
+                    is_locked.and_then(|is_locked| if is_locked { Err(locked_copy(copy)) } else { Ok(Some(proof)) })
+                );
             }
             (Presence::Copy { .. }, Elsewhere::Home(home)) => cx.cells.link(&home, account).await?,
             (Presence::Copy { .. }, Elsewhere::Unknown) => None,

@@ -1,6 +1,5 @@
 //! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
-pub mod lost_changes;
 pub mod release;
 
 use super::{
@@ -8,6 +7,7 @@ use super::{
     rules::{self, Target},
 };
 use crate::{
+    accounts::plan::lost_changes::may_be_ahead,
     context::Context,
     directory::{
         DirectoryError,
@@ -143,20 +143,6 @@ pub async fn plan_in(
         left_out.push("add a cell with `bulkhead cell stamp`".into());
     }
     Err(refused(left_out.join("; ")))
-}
-
-/// Whether the account has a copy in `cell` that may have changes which the account has lost.
-pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, Failure> {
-    let view = cx.directory.local_view();
-    let Some((account, _)) = read::account(&view, id)?.zip(read::moves::copy(&view, id, cell)?) else {
-        return Ok(false);
-    };
-    drop(view);
-
-    let Some((copy, home)) = cx.cells.link(cell, id).await?.zip(cx.cells.link(&account.cell, id).await?) else {
-        return Ok(false);
-    };
-    Ok(Box::pin(lost_changes::suspect(cx, &copy, &home)).await.map_err(Failure::unavailable)?.is_some())
 }
 
 /// Like [`status`], but fails if the cell could not import the account's queues.

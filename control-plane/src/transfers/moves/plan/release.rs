@@ -1,7 +1,7 @@
 //! Releases copies of an account for deletion.
 
 use crate::{
-    accounts::plan::locks,
+    accounts::plan::{locks, lost_changes},
     context::Context,
     directory::{
         read,
@@ -41,7 +41,7 @@ pub async fn release(
         }
     }
     for (cell, copy) in copies {
-        super::lost_changes::dismiss_if_reported(cx, account, cell).await?;
+        lost_changes::dismiss_if_reported(cx, account, cell).await?;
         let (state, began) = (CopyState::Unwanted, copy.began);
         let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
         cx.directory.propose(note).await?;

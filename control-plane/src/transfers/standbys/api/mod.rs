@@ -6,7 +6,7 @@ mod written_off;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
-    accounts::plan::deliver::deliver,
+    accounts::plan::{deliver::deliver, lost_changes},
     context::Context,
     directory::{
         command::Refusal,
@@ -178,7 +178,7 @@ async fn remove(
 ) -> Result<StatusCode, Failure> {
     let account = extract::id(&account)?;
     let cell = extract::id(&cell)?;
-    moves::plan::lost_changes::dismiss_if_reported(&cx, account, &cell).await?;
+    lost_changes::dismiss_if_reported(&cx, account, &cell).await?;
     propose(&cx, StandbyCommand::RemoveStandby { account, cell }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -31,9 +31,7 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     restrictions::collect(&cx.directory, &cx.cells, account, &source.cell).await?;
 
     let view = cx.directory.view().await?;
-    if read::tombstones::purged(&view, account)?.is_some() {
-        return Err(refused(account, "the account was purged"));
-    }
+
     if read::moves::copy(&view, account, &cell)?.is_some_and(|copy| copy.phase().is_some() && copy.began == epoch) {
         return Ok(());
     }

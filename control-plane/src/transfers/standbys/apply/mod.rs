@@ -53,7 +53,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
         StandbyCommand::NoteRescue { cell, rescue } => {
             if let Some(known) = read::written_off_cell(set.view, &cell)?.filter(|known| known.rescue != Rescue::Ended)
             {
-                if rescue == Rescue::Ended {
+                if matches!(rescue, Rescue::Saved | Rescue::Ended) {
                     set.note_change_of(format!("unsent writes of cell {cell}"));
                 }
                 set.put(keys::META, keys::written_off_cell(&cell), &WrittenOffCell { rescue, ..known });

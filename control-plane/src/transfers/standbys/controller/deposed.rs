@@ -8,7 +8,7 @@
 
 use super::propose;
 use crate::{
-    accounts::plan::restrictions,
+    accounts::plan::{lost_changes, restrictions},
     context::Context,
     directory::{
         DirectoryError, read,
@@ -19,7 +19,7 @@ use crate::{
         standbys::{RESCUE_PAGE_TRIES, RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
     },
     transfers::{
-        moves::{controller::jobs, plan::lost_changes},
+        moves::controller::{discards, jobs},
         standbys::{
             command::StandbyCommand,
             plan::LastFailover,
@@ -27,7 +27,7 @@ use crate::{
         },
     },
 };
-use bulkhead_model::{api::cell::AccountLocks, text};
+use bulkhead_model::{AccountId, api::cell::AccountLocks, text};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
@@ -80,11 +80,7 @@ pub(super) async fn depose(
             let is_written_off = cx.cells.addresses(&old.cell).map_err(transient)?.is_none();
             let lost = || {
                 if is_written_off {
-                    return transient(format!(
-                        "no cell serves the account; copy it out of this cell with `bulkhead account standby add {0} --to \
-                         CELL`, then run `bulkhead account failover {0}`",
-                        old.account
-                    ));
+                    return transient(format!("no cell serves the account; {}", copy_out(old.account)));
                 }
                 let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
                 transient(format!(
@@ -123,10 +119,20 @@ async fn check_unlocked(cx: &Context, old: &Link) -> Result<(), Failure> {
         return Ok(());
     }
     tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
+    if cx.cells.addresses(cell).map_err(transient)?.is_some() {
+        return Err(discards::locked_copy(old));
+    }
     Err(transient(format!(
-        "no cell serves the account because it was purged, but this cell keeps its data until the object locks \
-         expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
+        "the account was purged, but this cell keeps its data until the object locks expire; {}",
+        copy_out(account)
     )))
+}
+
+fn copy_out(account: AccountId) -> String {
+    format!(
+        "to serve it again, copy it out of this cell with `bulkhead account standby add {account} --to CELL`, then run \
+         `bulkhead account failover {account} --to CELL --force`"
+    )
 }
 
 async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {

@@ -130,13 +130,34 @@ fn in_sync(seen: &Seen) -> Option<InSync> {
 }
 
 /// Prepares both cells for a new job, and stops earlier ones.
-async fn prepare(seen: &Seen, home: &Link, copy: &Link) -> Result<Series, Failure> {
+async fn prepare(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Series, Failure> {
     let transient = |failure: Failure| Failure::Transient(failure.to_string());
+    if let Some(other) =
+        other_source(cx, seen, home, copy).await.map_err(|error| Failure::Transient(error.to_string()))?
+    {
+        return Err(Failure::Permanent(format!("the standby has been following cell {other}")));
+    }
+
     let status = standby::prepare(home, copy, seen.record.began).await.map_err(transient)?;
     if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
         return Err(Failure::Permanent("the standby's cell has lost its copy".into()).of(&copy.cell));
     }
     Series::begin(copy, seen.record.began).await.map_err(transient)
+}
+
+/// A recovered directory may not know that the account had left for a cell that is now silent.
+async fn other_source(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Option<CellId>, CellError> {
+    let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(DirectoryError::from)?;
+    let is_doubtful = is_on_hold || seen.record.trouble.is_some() || in_sync(seen).is_none();
+    if is_doubtful
+        && seen.record.phase() == Some(Phase::Following)
+        && let Some(source) = cx.cells.source_of_copy(&copy.cell, copy.account).await?
+        && source != home.cell
+        && moves::plan::status(cx, &source, copy.account).await.is_err()
+    {
+        return Ok(Some(source));
+    }
+    Ok(None)
 }
 
 struct Keeper<'a> {
@@ -183,12 +204,11 @@ impl Keeper<'_> {
                 };
             }
             Some(home) => home,
-            // The copy's key must not outlive a deleted account.
-            None if seen.is_purged => {
-                return self.delete(seen, None, Some(copy.clone())).await;
-            }
             None => match returned_home(cx, account).boxed().await {
                 Ok(Some(returned)) if phase == Phase::Copying => returned,
+                Ok(Some(_)) if seen.is_purged => return Ok(Err(discards::locked_copy(copy))),
+                // The copy's key must not outlive a deleted account.
+                Ok(None) if seen.is_purged => return self.delete(seen, None, Some(copy.clone())).await,
                 Ok(_) => return Ok(Err(discards::last_copy(account, self.cell))),
                 Err(failure) => return Ok(Err(failure)),
             },
@@ -211,7 +231,7 @@ impl Keeper<'_> {
         }
         let mut following = match following.filter(|job| job.can_continue(&home.cell, seen.record.began)) {
             Some(following) => following,
-            None => match prepare(seen, &home, copy).boxed().await {
+            None => match prepare(cx, seen, &home, copy).boxed().await {
                 Ok(_) if look(cx, account, self.cell)?.as_ref() != Some(seen) => return Ok(Ok(())),
                 Ok(series) => {
                     self.is_pinned = false;

@@ -5,6 +5,7 @@ use super::{
     propose,
 };
 use crate::{
+    accounts::plan::lost_changes,
     context::{
         Context,
         rounds::{PerCell, Round},
@@ -14,14 +15,14 @@ use crate::{
         record::gone::{Rescue, WrittenOffCell},
     },
     limits::standbys::WRITTEN_OFF_POLL,
-    transfers::{moves::plan::lost_changes, standbys::command::StandbyCommand},
+    transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{AccountId, CellId, Epoch, api::cell::CopyKind};
 use bulkhead_moves::{
     Order,
-    call::Terms,
+    call::{Call, Terms},
     rescue::{self, Search},
 };
 use futures::{FutureExt as _, future::join_all};
@@ -45,12 +46,14 @@ impl PerCell for RescueWrittenOff {
 async fn step(cx: Context, cell: CellId, known: WrittenOffCell) -> Result<(), DirectoryError> {
     let has_returned = join_all(known.nodes.iter().map(|node| has_data(&cx, &cell, node))).await.contains(&true);
     let rescue = if !has_returned {
-        Rescue::Waiting
+        if known.rescue == Rescue::Saved { Rescue::Saved } else { Rescue::Waiting }
     } else if known.rescue == Rescue::Waiting {
         Rescue::Running("keep its nodes running while their writes are saved".into())
     } else {
         match save_all(&cx, &cell).boxed().await {
-            Ok(()) => Rescue::Ended,
+            Ok(()) => Rescue::Saved,
+            // The nodes may have been removed during this pass.
+            Err(_) if known.rescue == Rescue::Saved && cx.cells.held_copies(&cell).await.is_err() => Rescue::Saved,
             Err(why) => Rescue::Running(format!("its writes cannot be saved yet: {why:#}")),
         }
     };
@@ -76,7 +79,7 @@ async fn has_data(cx: &Context, cell: &CellId, node: &CellNode) -> bool {
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     let mut result = Ok(());
     for copy in cx.cells.held_copies(cell).await? {
-        if copy.is_complete && matches!(copy.kind, CopyKind::Standby | CopyKind::Move) {
+        if copy.is_complete && copy.kind != CopyKind::Fenced {
             let account = copy.account.account;
             let saved = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
             result = result.and(saved.map_err(|why| why.context(format!("account {account}"))));
@@ -92,6 +95,10 @@ async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
 /// A standby or a kept copy may have changes that the account has lost since.
 async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, began: Epoch) -> anyhow::Result<()> {
     let copy = cx.cells.paired_link(cell, account, None).await?;
+    if copy.call(&Call::IsProvisional).await? {
+        return Ok(());
+    }
+
     let view = cx.directory.view().await?;
     let record = read::account(&view, account)?;
     let is_purged = read::tombstones::purged(&view, account)?.is_some();
@@ -110,7 +117,7 @@ async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, began: Epoch
             deposed::rescue(cx, pass).await?;
             lost_changes::dismiss(cx, account, cell, started_at).await?;
         }
-    } else if !is_purged {
+    } else if !is_purged || lost_changes::has_lost_locks(cx, &copy).await? {
         // Only a fenced account can be copied out of the cell.
         let epoch = Epoch(began.0 + 1);
         copy.activate_outdated(began, epoch, Terms::default()).await?;

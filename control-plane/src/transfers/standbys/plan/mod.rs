@@ -46,19 +46,20 @@ impl LastFailover {
     }
 }
 
-/// A link to a returned cell that has a written-off account. The account's own cell is preferred.
+/// A link to a returned cell that has a written-off or purged account. The account's own cell is preferred.
 pub async fn returned_home(cx: &Context, account: AccountId) -> Result<Option<Link>, Failure> {
     let transient = |error: StoreError| Failure::Transient(error.to_string());
     let view = cx.directory.local_view();
-    let Some(record) = read::written_off(&view, account).map_err(transient)? else { return Ok(None) };
+    let is_purged = read::tombstones::purged(&view, account).map_err(transient)?.is_some();
+    let own = read::written_off(&view, account).map_err(transient)?.map(|record| record.cell).filter(|_| !is_purged);
     let mut cells = read::written_off_cells(&view).map_err(transient)?;
     drop(view);
 
     cells.retain(|(_, known)| matches!(known.rescue, gone::Rescue::Running(_)));
-    cells.sort_by_key(|(cell, _)| *cell != record.cell);
+    cells.sort_by_key(|(cell, _)| Some(cell) != own.as_ref());
     for (cell, _) in cells {
         let link = cx.cells.paired_link(&cell, account, None).await?;
-        if cell == record.cell || matches!(link.status().await?.presence, Presence::Fenced { .. }) {
+        if Some(&cell) == own.as_ref() || matches!(link.status().await?.presence, Presence::Fenced { .. }) {
             return Ok(Some(link));
         }
     }

@@ -42,13 +42,13 @@ impl Feature for WrittenOff {
 
         let has_ended = async || {
             let health = fleet.execute("health").await.text;
+            let is_blocked = exemptions::may_stay_in_returned_cell(&health);
             let homeless =
                 (0..ACCOUNTS).find(|account| health.contains(&format!("standby add {} --to CELL", fleet.id(*account))));
-            if let Some(account) = homeless {
+            if let Some(account) = homeless.filter(|_| !is_blocked) {
                 bring_back(fleet, account).await?;
             }
 
-            let is_blocked = exemptions::may_stay_in_returned_cell(&health);
             if is_blocked || !health.contains("may hold writes") { Ok(!is_blocked) } else { Err(health) }
         };
         let ended = fleet.within(90_000, has_ended).await;

@@ -12,6 +12,7 @@ use crate::{
         record::moves::{CopyState, DECISION_NEEDED, Phase},
         rules::cell,
     },
+    http::error,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
@@ -53,22 +54,29 @@ pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure
     dismiss(cx, *account, cell, started_at).await.map_err(transient)
 }
 
-/// Fails if the copy of a purged account may have locked versions that the purge did not see.
-pub async fn check_purged(cx: &Context, copy: &Link, read_to: Option<u64>) -> Result<(), Failure> {
+/// Whether the copy of a purged account may have locked versions that the purge did not see.
+pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> {
     let Link { account, cell, .. } = copy;
     let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
     let known =
         read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account)).map_err(transient)?;
 
-    if compare(&known, &held, cell, None, read_to).is_none()
-        || cx.cells.all_locks(cell, *account).await.map_err(transient)? == AccountLocks::default()
-    {
-        return Ok(());
-    }
-    Err(transient(format!(
-        "{DECISION_NEEDED}: no cell serves the account because it was purged, but this copy stays until its object \
-         locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
-    )))
+    Ok(compare(&known, &held, cell, None, copy.status().await?.read_to).is_some()
+        && cx.cells.all_locks(cell, *account).await.map_err(transient)? != AccountLocks::default())
+}
+
+/// Whether the account has a copy in `cell` that may have changes which the account has lost.
+pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, error::Failure> {
+    let view = cx.directory.local_view();
+    let Some((account, _)) = read::account(&view, id)?.zip(read::moves::copy(&view, id, cell)?) else {
+        return Ok(false);
+    };
+    drop(view);
+
+    let Some((copy, home)) = cx.cells.link(cell, id).await?.zip(cx.cells.link(&account.cell, id).await?) else {
+        return Ok(false);
+    };
+    Ok(Box::pin(suspect(cx, &copy, &home)).await.map_err(error::Failure::unavailable)?.is_some())
 }
 
 async fn has_other_writes(copy: &Link, home: &Link) -> Result<bool, Failure> {
@@ -107,21 +115,41 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
     let status = copy.status().await?;
     let Presence::Copy { began } = status.presence else { return Ok(None) };
     let follows = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?;
-    let (held, known) = read_restrictions(cx, copy, home).await.map_err(transient)?;
+    let (held, mut known) = read_restrictions(cx, copy, home).await.map_err(transient)?;
 
-    let mut suspicion = compare(&known, &held, &copy.cell, follows.as_ref(), status.read_to);
-    // Before format 13, losses were not recorded.
-    if !known.entries().any(|(subject, _)| subject.is_loss()) {
-        let view = cx.directory.view().await.map_err(transient)?;
-        let is_missing = is_source_missing(&view, copy, began, follows, &home.cell).map_err(transient)?;
-        if is_missing && status.read_to > home.status().await?.read_to {
-            suspicion = Some(Suspicion { needs_scan: false, lost_at: None });
-        }
+    let view = cx.directory.view().await.map_err(transient)?;
+    let has_records = known.entries().any(|(subject, _)| subject.is_loss());
+    if let Some(source) = &follows
+        && let Some(at) = unexplained_loss(&view, &known.newer_than(&held), source).map_err(transient)?
+    {
+        known.impose(Subject::LostChanges { cell: None, position: 0 }, at);
     }
+    // Before format 13, losses were not recorded.
+    let is_missing =
+        !has_records && is_source_missing(&view, copy, began, follows.clone(), &home.cell).map_err(transient)?;
+    drop(view);
+
+    let suspicion = if is_missing && status.read_to > home.status().await?.read_to {
+        Some(Suspicion { needs_scan: false, lost_at: None })
+    } else {
+        compare(&known, &held, &copy.cell, follows.as_ref(), status.read_to)
+    };
 
     // An incomplete copy cannot be served, however far it has read.
     let is_incomplete = suspicion.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
     Ok(suspicion.filter(|_| !is_incomplete))
+}
+
+/// When a copy's source was written off, unless one of the `later` losses accounts for that. The record of the
+/// account's stay in that cell may have been lost with the directory.
+fn unexplained_loss(view: &dyn Reader, later: &Restrictions, source: &CellId) -> Result<Option<Timestamp>, StoreError> {
+    let is_explained = later
+        .entries()
+        .any(|(subject, _)| matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == source));
+    if is_explained || read::written_off_cell(view, source)?.is_none() {
+        return Ok(None);
+    }
+    Ok(read::cell(view, source)?.map(|record| record.since))
 }
 
 /// Returns the restrictions of the copy, and all that are known. The directory takes over any that it lacks.
