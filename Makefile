@@ -28,6 +28,8 @@ TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(C
 JOBS ?= $(if $(K),0,5)
 PYTEST := env BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
+# The variables that `cargo clippy -- -D warnings` sets. With them, `cargo doc` reuses the crates that clippy has checked.
+CLIPPY_ENV = RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-driver" CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
@@ -89,7 +91,7 @@ verify: verify-rust verify-scripts terraform ## check formatting, lints, documen
 verify-rust: needs
 	@$(STAGE)-format cargo fmt --all --check
 	@$(STAGE)-clippy chrt --idle 0 cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
-	@RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc chrt --idle 0 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
+	@$(CLIPPY_ENV) RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc chrt --idle 0 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
 
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
