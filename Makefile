@@ -24,6 +24,7 @@ export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 # The test build shares the compiled dependencies, but does not replace the optimised programs in BIN.
 TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/test
+NEXTEST := $(TEST_BUILD) .ci/no-skips .ci/nextest --workspace --tests $(K)
 # Five end-to-end tests keep two cores busy. More would spend the CPU time on idle fleets.
 JOBS ?= $(if $(K),0,5)
 PYTEST := env BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
@@ -33,7 +34,7 @@ CLIPPY_ENV = RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-drive
 
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
-.PHONY: e2e test-rust test-build needs-clients verify-rust verify-scripts release-package release-e2e release-sim release-drills
+.PHONY: e2e test-rust test-background test-build needs-clients verify-rust verify-scripts release-package release-e2e release-sim release-drills
 
 help: ## list all commands
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
@@ -47,11 +48,17 @@ down: ## stop what `make up` started; the data stays in DATA
 observe: ## run Prometheus with the alerts beside the fleet that `make up` started (PROMETHEUS=127.0.0.1:19090)
 	@deploy/monitoring/observe $(DATA) $(PROMETHEUS)
 
-test: test-rust e2e ## run the Rust tests and the end-to-end tests, as CI does
+test: ## run the Rust tests and the end-to-end tests, as CI does
+	@NEXTEST_PROFILE=foreground $(MAKE) --no-print-directory test-rust
+	@$(MAKE) --no-print-directory --jobs 2 --keep-going e2e test-background
+
+# The simulations use the CPU time that the end-to-end tests leave. A test that must run alone waits for the lock.
+test-background: test-build
+	@NEXTEST_PROFILE=background flock $(CARGO_TARGET_DIR)/background.lock $(STAGE) chrt --idle 0 $(NEXTEST) $(if $(K),--no-tests pass)
 
 test-rust: needs ## run the unit tests, the simulations and the repository checks (K=name selects tests)
 	@$(STAGE)-build $(TEST_BUILD) .ci/build --profile test --workspace --bins --tests
-	@$(STAGE) $(TEST_BUILD) .ci/no-skips .ci/nextest --workspace --tests $(K)
+	@$(STAGE) $(NEXTEST)
 
 # Naming `bulkhead` too gives dependencies the features with which they are built already.
 unit: needs ## run the unit tests of one crate (CRATE=cell-s3 K=name)

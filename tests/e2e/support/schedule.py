@@ -4,12 +4,15 @@ Within each group, the longest tests start first. The shared fleet starts late b
 """
 
 import csv
+import fcntl
 from pathlib import Path
 
 import pytest
-from support.workspace import is_worker, lock
+from support.workspace import TARGET, is_worker, lock
 
 DURATIONS = Path(__file__).parents[1] / "durations.csv"
+# `make test` holds this lock while it runs the simulations beside the queue.
+BACKGROUND_LOCK = TARGET / "background.lock"
 # A new test may be long, so it starts early.
 NEW_TEST_SECONDS = 100
 
@@ -49,8 +52,17 @@ def pytest_collection_modifyitems(config, items):
     items[:] = own + shared + alone
 
 
+def wait_for_simulations():
+    if BACKGROUND_LOCK.exists():
+        with BACKGROUND_LOCK.open() as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
+
+
 @pytest.fixture
 def turn(request):
     """Waits until the test may run."""
-    with lock("machine", shared=not has_marker(request.node, "alone")):
+    is_alone = has_marker(request.node, "alone")
+    if is_alone:
+        wait_for_simulations()
+    with lock("machine", shared=not is_alone):
         yield
