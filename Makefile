@@ -27,7 +27,8 @@ TEST_BUILD := env CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(C
 NEXTEST := $(TEST_BUILD) .ci/no-skips .ci/nextest --workspace --tests $(K)
 # Five end-to-end tests keep two cores busy. More would spend the CPU time on idle fleets.
 JOBS ?= $(if $(K),0,5)
-PYTEST := env BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
+# Without cached bytecode, each worker would compile pytest and all tests again.
+PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
 # The variables that `cargo clippy -- -D warnings` sets. With them, `cargo doc` reuses the crates that clippy has checked.
 CLIPPY_ENV = RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-driver" CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__

@@ -1,5 +1,6 @@
 """The fixtures of the end-to-end tests. pytest.ini lists the markers that configure them."""
 
+import gc
 import os
 import sys
 import uuid
@@ -17,6 +18,11 @@ from support.workspace import programs_directory
 Fleet.prints_commands = True
 # The clients that were installed with this Python take precedence over those of the machine.
 os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}{os.pathsep}/usr/sbin"
+
+
+def pytest_collection_finish():
+    """Excludes the loaded modules and tests from garbage collection, which would otherwise scan them repeatedly."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

@@ -11,7 +11,7 @@ from support.terraform import forget_provider_hash, plugin_option
 pytestmark = pytest.mark.any_endpoint
 
 CONFIGURATIONS = Path(__file__).with_name("terraform")
-ENVIRONMENT = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0", "TF_CLI_ARGS": "-no-color", "GOGC": "400"}
+ENVIRONMENT = {"CHECKPOINT_DISABLE": "1", "TF_INPUT": "0", "TF_CLI_ARGS": "-no-color"}
 
 
 def init_terraform(account, directory, configuration, *options):

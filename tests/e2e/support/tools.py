@@ -14,6 +14,8 @@ SCRIPTS = REPOSITORY / "tests/e2e/scripts"
 # `.ci/clients` installs the clients here.
 CLIENTS = Path.home() / ".cache/bulkhead/clients"
 INHERITED_VARIABLES = ("PATH", "LANG", "TMPDIR", "PYTHONPYCACHEPREFIX", "RUST_BACKTRACE")
+# Programs in Python and Go use more memory with these variables, but less CPU time.
+GARBAGE_COLLECTION = {"PYTHONPATH": str(Path(__file__).with_name("startup")), "GOGC": "400"}
 
 
 def require(program):
@@ -29,7 +31,7 @@ def script(name):
 def run_tool(program, *arguments, home, env=None, cwd=REPOSITORY / "tests", check=True, timeout=600):
     """Runs a program and returns the finished process. The programs in `scripts/` need the default `cwd`."""
     command = [str(word) for word in (require(program), *arguments)]
-    variables = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
+    variables = GARBAGE_COLLECTION | {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
     variables |= {"HOME": home, "AWS_CONFIG_FILE": os.devnull, "AWS_EC2_METADATA_DISABLED": "true"} | (env or {})
 
     print(f"$ {shlex.join(command)}")
