@@ -38,6 +38,11 @@ bulkhead() {
   if [[ $* == "dev up"* && $* != *--uncertified* ]]; then set -- "$@" --uncertified; fi
   command bulkhead "$@"
 }
+# `init` has just computed the hash of a provider of 700 MB. Each later command would compute it again.
+terraform() {
+  command terraform "$@" || return
+  [[ $1 != init ]] || sed -i '/hashes = \[/,/\]/d' .terraform.lock.hcl
+}
 """
 START_FLEET = """
 bulkhead dev up --blueprints "$TEST_BLUEPRINTS" {options} >/dev/null
@@ -103,7 +108,7 @@ def test_guide(page, fleet, scratch):
     if not any("bulkhead dev up" in step for step in steps):
         # A tenant's account is in one cell.
         steps.insert(0, START_FLEET.format(options="--one-cell" if page.parent.name == "tenants" else ""))
-    if sum(step.count("aws ") for step in steps) > 1:
+    if any("aws " in step for step in steps):
         steps.insert(0, PRELOAD_AWS)
     script = scratch / "guide.sh"
     script.write_text("\n".join([PRELUDE, *steps, EPILOGUE]))
