@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support.certification import MODEST_BLUEPRINT, begin_certification
-from support.fleet import blueprint, set_table_keys, wait
+from support.fleet import blueprint, one_cell, set_table_keys, wait
 from support.processes import processes
 
 # Has the delays of a production cell, which certification must not wait for.
@@ -113,6 +113,7 @@ def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet,
 
 @pytest.mark.alone
 @blueprint(**CODED_BLUEPRINT)
+@one_cell
 def test_the_certificate_of_a_coded_cell_has_its_read_rate_with_an_az_down(fleet, scratch):
     certificate = certify(fleet, scratch)
 

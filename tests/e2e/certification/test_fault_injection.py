@@ -4,7 +4,7 @@ import time
 
 import pytest
 from support.certification import begin_certification
-from support.fleet import blueprint, wait
+from support.fleet import blueprint, one_cell, wait
 from support.processes import AdminError, processes, wait_for_leader, wait_until_ready
 from support.traffic import Writer
 
@@ -31,6 +31,7 @@ def is_fully_redundant(nodes):
     return all(not disks_out_of_service(node) and node.admin("GET", "status")["missing_copies"] == 0 for node in nodes)
 
 
+@one_cell
 def test_cell_accepts_writes_during_an_injected_partition_pause_and_clock_jump(fleet):
     nodes = processes(fleet, cell="c1")
     writers = begin_certification(nodes)
@@ -61,6 +62,7 @@ def test_cell_accepts_writes_during_an_injected_partition_pause_and_clock_jump(f
     assert victim.admin("GET", "drill")["clock_offset_ms"] == 0
 
 
+@one_cell
 def test_cell_with_a_bucket_refuses_certification_and_faults(fleet, account):
     account.bucket("tenant")
     nodes = processes(fleet, cell=account.cell())
@@ -76,6 +78,7 @@ def test_cell_with_a_bucket_refuses_certification_and_faults(fleet, account):
 
 
 @blueprint(**TWO_DISKS)
+@one_cell
 def test_a_lost_disk_returns_after_a_killed_run_and_is_never_taken_from_tenants(fleet, account):
     nodes = processes(fleet, cell=account.cell())
     node, unmarked, _ = nodes

@@ -6,7 +6,7 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from support.fleet import DEADLINE_SECONDS, wait
+from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.processes import start_s3_server
 from support.signals import problems
 
@@ -23,6 +23,7 @@ def fresh_health(fleet):
     return wait("two more checks of health", third)
 
 
+@one_cell
 def test_health_is_green_only_while_the_data_is_protected(fleet):
     account = fleet.account("a")
     fleet.backup_target()
@@ -112,6 +113,7 @@ def test_backups_that_are_missing_from_the_target_are_made_again(fleet):
     wait("a new backup", lambda: list(Path(fleet.backups, account.id).glob("*/00000000.index")))
 
 
+@one_cell
 def test_a_backup_that_is_stopped_is_not_reported_as_made(fleet):
     account = fleet.account("a")
     fleet.backup_target()
@@ -152,6 +154,7 @@ def test_a_router_follows_a_failover_after_the_directory_was_restored(fleet):
     assert fleet.json("status")["routing_version"] > known, "the router's version stands for another table"
 
 
+@one_cell
 def test_a_router_with_an_empty_fleet_id_follows_nobody_until_the_id_is_written(fleet):
     account, file = fleet.account("a"), Path(fleet.data, "router-1", "fleet")
     account.bucket("files")
@@ -181,6 +184,7 @@ def test_health_suggests_the_copy_that_a_move_has_left(fleet):
     account.assert_holds("files", bodies)
 
 
+@one_cell
 def test_the_control_plane_lists_its_jobs_with_their_last_error(fleet):
     def jobs():
         (node,) = fleet.json("control-plane", "jobs")
