@@ -322,3 +322,19 @@ def test_tag_that_only_another_account_tests_keeps_its_user_out_after_a_rewind(f
     assert [outcome(user.s3.list_objects_v2, Bucket="shared") for user in (leaver, colleague)] == [DENIED, OK]
     assert outcome(leaver.s3.list_objects_v2, Bucket="own") == OK
     assert outcome(leaver.s3.list_buckets) == outcome(leaver.client("iam").list_users) == OK
+
+
+@one_cell
+def test_revocations_of_a_purged_account_survive_without_the_directory(fleet, account):
+    user = create_user(account, "leaver", policy(allow()))
+    back_up(fleet, account)
+    account.client("iam").delete_user_policy(UserName="leaver", PolicyName="own")
+    saved = set(Path(fleet.backups).rglob("*.restrictions"))
+    fleet.run("account", "delete", account.id, "--purge", "--now", "--yes")
+    wait("the restrictions in the target", lambda: set(Path(fleet.backups).rglob("*.restrictions")) - saved)
+    recover_directory(fleet, "--from-cells")
+
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    wait("the user's key", lambda: outcome(user.client("sts").get_caller_identity) == OK)
+    assert outcome(user.s3.list_buckets) == DENIED

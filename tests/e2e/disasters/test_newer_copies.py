@@ -1,7 +1,14 @@
 """A copy with a write that its account has lost is never deleted unnoticed."""
 
 import pytest
-from support.disasters import PoweredOffCell, back_up, health, recover_directory_on_hold, snapshot, write_off
+from support.disasters import (
+    PoweredOffCell,
+    back_up,
+    health,
+    recover_directory_on_hold,
+    snapshot,
+    write_off,
+)
 from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, wait
 from support.identities import create_user
@@ -217,3 +224,25 @@ def test_returned_cell_is_searched_again_if_its_saved_writes_are_lost(fleet, acc
 
     assert merge(fleet, account) == {}
     account.assert_holds("data", LATE)
+
+
+@one_cell
+def test_standby_is_kept_if_its_source_is_recovered_from_before_the_failover(fleet, account):
+    add_standbys(fleet, account)
+    older = snapshot(fleet)
+    fleet.run("node", "stop", "c3-3")
+    fleet.nodes("kill", "c1")
+    fail_over(fleet, account, "c3")
+    write_late(fleet, account, "c4")
+    fleet.nodes("kill", "c4")
+    fleet.run("node", "kill", "c3-1", "c3-2")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c1")
+    fleet.run("node", "start", "--wait=0", "c3-3")
+    recover_directory_on_hold(fleet, older)
+    wait("the recovery", lambda: fleet.run("cell", "recover", "c3", "--yes"))
+
+    fleet.nodes("start", "c4")
+
+    wait("the warning", lambda: "never reached" in health(fleet))
+    wait("its object", lambda: fleet.objects("c4") == 1)

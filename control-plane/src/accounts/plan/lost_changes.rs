@@ -120,7 +120,8 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
     let view = cx.directory.view().await.map_err(transient)?;
     let has_records = known.entries().any(|(subject, _)| subject.is_loss());
     if let Some(source) = &follows
-        && let Some(at) = unexplained_loss(&view, &known.newer_than(&held), source).map_err(transient)?
+        && *source != home.cell
+        && let Some(at) = unexplained_loss(cx, &view, &known.newer_than(&held), source).map_err(transient)?
     {
         known.impose(Subject::LostChanges { cell: None, position: 0 }, at);
     }
@@ -140,16 +141,28 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
     Ok(suspicion.filter(|_| !is_incomplete))
 }
 
-/// When a copy's source was written off, unless one of the `later` losses accounts for that. The record of the
+/// When a copy's source may have lost changes, unless one of the `later` losses accounts for that. The record of the
 /// account's stay in that cell may have been lost with the directory.
-fn unexplained_loss(view: &dyn Reader, later: &Restrictions, source: &CellId) -> Result<Option<Timestamp>, StoreError> {
-    let is_explained = later
-        .entries()
-        .any(|(subject, _)| matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == source));
-    if is_explained || read::written_off_cell(view, source)?.is_none() {
+fn unexplained_loss(
+    cx: &Context,
+    view: &dyn Reader,
+    later: &Restrictions,
+    source: &CellId,
+) -> Result<Option<Timestamp>, StoreError> {
+    let names_source =
+        |subject: &Subject| matches!(subject, Subject::LostChanges { cell: Some(cell), .. } if cell == source);
+    if later.entries().any(|(subject, _)| names_source(subject) && *subject != dismissal(source)) {
         return Ok(None);
     }
-    Ok(read::cell(view, source)?.map(|record| record.since))
+
+    let Some(record) = read::cell(view, source)? else { return Ok(None) };
+    if !cell::runs(&record.state) {
+        return Ok(read::written_off_cell(view, source)?.map(|_| record.since));
+    }
+    Ok(match cx.watch.report(source).filter(|_| cx.watch.outage(source).is_none()) {
+        Some(report) => report.recovery().map(|recovery| recovery.at),
+        None => Some(record.since),
+    })
 }
 
 /// Returns the restrictions of the copy, and all that are known. The directory takes over any that it lacks.
@@ -174,6 +187,8 @@ fn compare(
     read_to: Option<u64>,
 ) -> Option<Suspicion> {
     let dismissed_until = known.get(&dismissal(cell)).map(|entry| entry.imposed);
+    // A copy that has not followed the account since its writes were saved has no position that says so.
+    let is_detached = dismissed_until > held.get(&dismissal(cell)).map(|entry| entry.imposed);
     let open = known.newer_than(held).filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
 
     let suspicions = open.entries().filter_map(|(subject, entry)| {
@@ -183,7 +198,7 @@ fn compare(
             {
                 false
             }
-            Subject::LostChanges { cell: None, .. } => true,
+            Subject::LostChanges { cell: source, .. } if source.is_none() || is_detached => true,
             // The record of a loss may be among the dropped entries.
             Subject::Forgotten if entry.imposed > held.latest() => true,
             _ => return None,
@@ -231,9 +246,11 @@ mod tests {
     }
 
     /// For a copy in c2 that has read the feed of c1 up to position 5.
-    fn needs_scan(subject: Subject, dismissed_until: u64) -> Option<bool> {
+    fn needs_scan(subject: Subject, dismissed_until: Option<u64>) -> Option<bool> {
         let mut known = Restrictions::default();
-        known.impose(dismissal(&cell("c2")), Timestamp(dismissed_until));
+        if let Some(until) = dismissed_until {
+            known.impose(dismissal(&cell("c2")), Timestamp(until));
+        }
         known.impose(subject, Timestamp(10));
 
         compare(&known, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5)).map(|one| one.needs_scan)
@@ -243,11 +260,12 @@ mod tests {
     fn copy_is_compared_by_position_only_within_one_feed() {
         let loss = |source: Option<&str>, position| Subject::LostChanges { cell: source.map(cell), position };
 
-        assert_eq!(needs_scan(loss(Some("c1"), 4), 9), Some(false));
-        assert_eq!(needs_scan(loss(Some("c1"), 4), 10), None);
-        assert_eq!(needs_scan(loss(Some("c1"), 5), 9), None);
-        assert_eq!(needs_scan(loss(Some("c3"), 4), 9), None);
-        assert_eq!(needs_scan(loss(None, 5), 9), Some(true));
-        assert_eq!(needs_scan(Subject::Forgotten, 9), Some(true));
+        assert_eq!(needs_scan(loss(Some("c1"), 4), None), Some(false));
+        assert_eq!(needs_scan(loss(Some("c1"), 4), Some(10)), None);
+        assert_eq!(needs_scan(loss(Some("c3"), 4), Some(8)), Some(true));
+        assert_eq!(needs_scan(loss(Some("c1"), 5), None), None);
+        assert_eq!(needs_scan(loss(Some("c3"), 4), None), None);
+        assert_eq!(needs_scan(loss(None, 5), None), Some(true));
+        assert_eq!(needs_scan(Subject::Forgotten, None), Some(true));
     }
 }

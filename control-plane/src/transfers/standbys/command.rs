@@ -93,7 +93,7 @@ pub enum StandbyCommand {
         bucket: String,
         claim: ClaimId,
     },
-    /// Adds a standby of a written-off account, which its returned cell has fenced at epoch `began`. Format 13.
+    /// Adds a standby of a written-off account, which its returned cell has fenced. Format 13.
     AddStandbyOfWrittenOff {
         account: AccountId,
         cell: CellId,

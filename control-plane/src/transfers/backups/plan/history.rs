@@ -103,13 +103,17 @@ impl Recorder {
     }
 }
 
-/// No cell has the restrictions of a written-off account any more, and no further backup will save them.
+/// No cell has the restrictions of a written-off or purged account, and no further backup will save them.
 async fn save_restrictions(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.local_view();
     let known = read::restrictions(&view, Some(account))?;
     let is_lost = read::written_off(&view, account)?.is_some() && read::account(&view, account)?.is_none();
+    let is_purged = read::tombstones::purged_at(&view, account)?.is_some();
     drop(view);
-    if is_lost && let Some((chain, _)) = archive.chains(account).await?.pop() {
+
+    if (is_lost || is_purged)
+        && let Some((chain, _)) = archive.chains(account).await?.pop()
+    {
         let all = archive.restrictions(account, false).await?.merge(&known);
         archive.save_restrictions(account, &chain, &all).await?;
     }

@@ -12,7 +12,7 @@ use crate::{
         standbys::{command::StandbyCommand, plan::returned_home},
     },
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::Figures};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::Presence;
 
 pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
@@ -32,7 +32,7 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
 
     let view = cx.directory.view().await?;
 
-    if read::moves::copy(&view, account, &cell)?.is_some_and(|copy| copy.phase().is_some() && copy.began == epoch) {
+    if read::moves::copy(&view, account, &cell)?.is_some_and(|copy| copy.phase().is_some() && copy.began >= epoch) {
         return Ok(());
     }
 
@@ -49,9 +49,11 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
         return Err(refused(account, format!("cell {cell}: {why}")));
     }
     let presence = moves::plan::status(cx, &cell, account).await.map_err(|why| refused(account, why))?.presence;
-    if !matches!(presence, Presence::Absent { .. }) {
+    let Presence::Absent { after } = presence else {
         return Err(refused(account, format!("cell {cell}: {presence}")));
-    }
+    };
+    // A cell refuses the epochs at which it has had the account before.
+    let began = epoch.max(Epoch(after.0 + 1));
 
-    propose(cx, StandbyCommand::AddStandbyOfWrittenOff { account, cell, began: epoch }).await
+    propose(cx, StandbyCommand::AddStandbyOfWrittenOff { account, cell, began }).await
 }

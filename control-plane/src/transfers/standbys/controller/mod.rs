@@ -145,7 +145,7 @@ async fn prepare(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<
     Series::begin(copy, seen.record.began).await.map_err(transient)
 }
 
-/// A recovered directory may not know that the account had left for a cell that is now silent.
+/// A recovered directory may not know that the account had left for a cell that is now silent or has lost changes.
 async fn other_source(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Result<Option<CellId>, CellError> {
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(DirectoryError::from)?;
     let is_doubtful = is_on_hold || seen.record.trouble.is_some() || in_sync(seen).is_none();
@@ -153,7 +153,7 @@ async fn other_source(cx: &Context, seen: &Seen, home: &Link, copy: &Link) -> Re
         && seen.record.phase() == Some(Phase::Following)
         && let Some(source) = cx.cells.source_of_copy(&copy.cell, copy.account).await?
         && source != home.cell
-        && moves::plan::status(cx, &source, copy.account).await.is_err()
+        && !matches!(cx.cells.latest_recovery(&source).await, Ok(None))
     {
         return Ok(Some(source));
     }

@@ -13,7 +13,7 @@ use crate::{
     host::TOKEN,
 };
 use async_trait::async_trait;
-use bulkhead_api::Cell;
+use bulkhead_api::{Cell, Standby, StandbyState};
 
 const BROUGHT_BACK: &str = "accounts brought back from a returned cell";
 const SAVED: &str = "written-off cells saved";
@@ -74,7 +74,9 @@ async fn bring_back(fleet: &Fleet, account: usize) -> Result<(), String> {
     let mut refusals = String::new();
     for Cell { cell, .. } in fleet.read::<Vec<Cell>>("cell list").await {
         let added = fleet.execute(&format!("account standby add {id} --to {cell} --wait 30")).await;
-        if added.is_done() {
+        // The command also fails if it has copied everything but damaged objects.
+        let standbys = added.json::<Vec<Standby>>().unwrap_or_default();
+        if standbys.iter().any(|one| one.cell == cell && one.state == StandbyState::Following) {
             let is_served = standbys::fail_over(fleet, account, &format!("--to {cell} --force")).await;
             fleet
                 .require(is_served, Rule::Settles, || format!("account {id} does not fail over to its copy in {cell}"));
