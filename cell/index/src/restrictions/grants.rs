@@ -26,7 +26,6 @@ use bulkhead_model::{
 use bulkhead_replica::{StoreError, record::append};
 use bytes::Bytes;
 use serde::Serialize;
-use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
@@ -34,6 +33,10 @@ const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
 const ALIAS: &str = "kms:ResourceAliases=";
 const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
+const DENY_OTHER_ACCOUNTS: &str = concat!(
+    r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
+    r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
+);
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
@@ -182,13 +185,8 @@ impl Filter {
             return Some(DENY_ALL.into());
         }
 
-        (kind != ItemKind::Group && !lost_attributes.is_empty()).then(|| {
-            let is_foreign = json!({
-                "Null": {"aws:ResourceAccount": "false"},
-                "StringNotEquals": {"aws:ResourceAccount": account.to_string()},
-            });
-            statements::canonical(&json!({"Action": "*", "Condition": is_foreign, "Effect": "Deny", "Resource": "*"}))
-        })
+        (kind != ItemKind::Group && !lost_attributes.is_empty())
+            .then(|| DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string()))
     }
 
     /// Whether the key has since been given an alias, which a `Deny` statement may test.
