@@ -150,6 +150,7 @@ pub const TOKENS_AT_ONCE: usize = 32;
 /// Names of cells in the notes that every cell keeps for a recovery. The notes must fit one call of a cell's admin API.
 pub const NOTED_CELLS_MAX: usize = 2_000;
 pub const NOTED_NAMES_MAX: usize = 2_000;
+pub const NOTED_WRITE_OFFS_MAX: usize = 20;
 pub const NOTED_ACCOUNTS_MAX: usize = 2_000;
 /// The processes that the notes list with their builds. A larger fleet has only finished rollouts in its notes.
 pub const NOTED_PROCESSES_MAX: usize = 1_000;

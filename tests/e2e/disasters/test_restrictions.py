@@ -163,7 +163,9 @@ def test_revocations_that_only_the_old_cell_knows_apply_when_it_returns(fleet):
     fleet.run("account", "failover", account.id, "--yes")
     users.assert_revoked()
     fleet.run("account", "rewind", account.id, "--at", before_return, "--yes")
-    assert account.iam.list_user_policies(UserName="unauthorised")["PolicyNames"] == []
+    # The rewind has undone a tag, which another account may test.
+    assert account.iam.list_user_policies(UserName="unauthorised")["PolicyNames"] == ["BulkheadRestrictions"]
+    users.assert_revoked()
 
 
 @one_cell

@@ -7,6 +7,8 @@ from support.disasters import (
     PoweredOffCell,
     back_up,
     health,
+    is_in_index,
+    recover_directory,
     write_off,
 )
 from support.errors import outcome
@@ -85,3 +87,21 @@ def test_account_without_a_backup_is_brought_back_from_its_returned_cell(fleet):
     fleet.run("account", "resume", account.id)
     account.assert_holds("data", bodies)
     user.assert_holds("data", bodies)
+
+
+@pytest.mark.release
+def test_written_off_cell_is_remembered_after_a_recovery_from_the_cells(fleet, account):
+    account.bucket("data")
+    bodies = account.fill("data", 1)
+    home, other = account.cell(), account.other_cell()
+    machines = PoweredOffCell(fleet, home)
+    write_off(fleet, home)
+    wait("the note of the write-off", lambda: is_in_index(fleet, other, '"written_off":[{'))
+    recover_directory(fleet, "--from-cells")
+
+    with machines.powered_on():
+        wait("the advice", lambda: f"account standby add {account.id}" in health(fleet))
+        fleet.run("account", "standby", "add", account.id, "--to", other, "--wait", DEADLINE_SECONDS)
+        fleet.run("account", "failover", account.id, "--to", other, "--force", "--yes")
+
+    account.assert_holds("data", bodies)

@@ -123,7 +123,9 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
         && *source != home.cell
         && let Some(at) = unexplained_loss(cx, &view, &known.newer_than(&held), source).map_err(transient)?
     {
-        known.impose(Subject::LostChanges { cell: None, position: 0 }, at);
+        // If no loss is on record, the account may lack everything that the copy has read.
+        let has_record = known.newer_than(&held).imposed().any(Subject::is_loss);
+        known.impose(Subject::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, at);
     }
     // Before format 13, losses were not recorded.
     let is_missing =

@@ -60,9 +60,10 @@ pub fn of_returned_cell(cell: &CellId, rescue: Option<&Rescue>) -> Found {
         Some(Rescue::Running(step)) => {
             (at_risk, format!("{step}; to give its data up, run `bulkhead cell write-off {cell} --discard-writes`"))
         }
-        Some(Rescue::Saved | Rescue::Ended) => {
-            ("none", "its writes have been saved or given up; stop its nodes".to_owned())
-        }
+        Some(Rescue::Saved | Rescue::Ended) => (
+            "keys, users, buckets and settings that only this cell had must be created again",
+            "its writes have been saved or given up; stop its nodes".to_owned(),
+        ),
     };
     warning(Kind::CellFailed, &format!("cell {cell}"), what, tenants, help)
 }

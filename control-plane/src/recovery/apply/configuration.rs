@@ -1,16 +1,16 @@
-//! Restores the settings, the build and the reserved bucket names that a recovered directory has forgotten.
+//! Restores the settings, the build, the write-offs and the reserved bucket names that a recovered directory has forgotten.
 
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::Done,
         keys, read,
-        record::{gone::ReservedName, rollout::BuildRollout, setting::SettingsVersion},
+        record::{Cell, gone::ReservedName, rollout::BuildRollout, setting::SettingsVersion},
     },
-    recovery::command::RestoreConfiguration,
+    recovery::command::{NotedWriteOff, RestoreConfiguration},
     settings::{self, record::SettingRecord},
 };
-use bulkhead_api::{OperationState, PastValues};
+use bulkhead_api::{CellState, OperationState, PastValues};
 use bulkhead_replica::{Reader, StoreError};
 
 const NOTE: &str = "recovered from the cells";
@@ -32,20 +32,38 @@ pub fn newer(view: &dyn Reader, mut noted: RestoreConfiguration) -> Result<Optio
         }
     }
 
+    for write_off in std::mem::take(&mut noted.written_off) {
+        if read::cell(view, &write_off.id)?.is_none() {
+            noted.written_off.push(write_off);
+        }
+    }
+
     let known = read::rollout(view)?;
     let operation = known.as_ref().map(|known| read::operation(view, known.operation)).transpose()?.flatten();
     let is_started_since = operation.is_some_and(|operation| operation.began > noted.noted_at);
     noted.rollout.take_if(|rollout| is_started_since || known.is_some_and(|known| known.version >= rollout.version));
-    Ok((noted.rollout.is_some() || !noted.settings.is_empty() || !noted.reserved_names.is_empty()).then_some(noted))
+    let is_empty = noted.rollout.is_none()
+        && noted.settings.is_empty()
+        && noted.reserved_names.is_empty()
+        && noted.written_off.is_empty();
+    Ok((!is_empty).then_some(noted))
 }
 
 pub fn restore(set: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Decision {
-    let Some(RestoreConfiguration { noted_at, settings, reserved_names, rollout }) = newer(set.view, command)? else {
+    let Some(RestoreConfiguration { noted_at, settings, reserved_names, rollout, written_off }) =
+        newer(set.view, command)?
+    else {
         return Ok(Done::Ok);
     };
 
     for (name, account) in reserved_names {
         set.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+    }
+
+    for NotedWriteOff { id, cell, record } in written_off {
+        set.put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), operation: None, ..cell })?;
+        set.put(keys::META, keys::written_off_cell(&id), &record);
+        set.meta.cells += 1;
     }
 
     let mut version = read::settings_version(set.view)?.0;

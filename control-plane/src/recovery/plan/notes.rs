@@ -10,23 +10,24 @@ use crate::{
         record::{
             Cell,
             backups::RestoreRecord,
-            gone::ReservedName,
+            gone::{Rescue, ReservedName},
             rollout::{BuildRollout, RolloutState},
         },
         rules::cell,
     },
     limits::{
-        NOTED_ACCOUNTS_MAX, NOTED_CELLS_MAX, NOTED_NAMES_MAX, NOTED_PROCESSES_MAX, backups::ACCOUNTS_PER_COMMAND,
+        NOTED_ACCOUNTS_MAX, NOTED_CELLS_MAX, NOTED_NAMES_MAX, NOTED_PROCESSES_MAX, NOTED_WRITE_OFFS_MAX,
+        backups::ACCOUNTS_PER_COMMAND,
     },
     recovery::{
         apply::configuration,
-        command::{NotedSetting, RestoreConfiguration},
+        command::{NotedSetting, NotedWriteOff, RestoreConfiguration},
         rules::residence::Report,
     },
     settings::{self, record::SettingRecord},
     transfers::backups::{self, command::BackupCommand},
 };
-use bulkhead_api::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target};
+use bulkhead_api::{BackupScope, BackupTarget, CellState, RestoreOutcome, Restored, Target};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     restrictions::Restrictions,
@@ -34,7 +35,10 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// Stored as JSON. Fields may be added. [`backups::plan::target::current`] reads the target too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +59,7 @@ pub struct Notes {
     reserved_names: Vec<(String, AccountId)>,
     /// The last rollout that is no longer under way.
     rollout: Option<BuildRollout>,
+    written_off: Vec<NotedWriteOff>,
 }
 
 impl Notes {
@@ -78,6 +83,7 @@ impl Notes {
         };
         Ok(Self {
             reserved_names: reserved_names(view)?,
+            written_off: write_offs(view, cells)?,
             at: Timestamp::default(),
             cells: in_service.map(|(id, _)| id.clone()).take(NOTED_CELLS_MAX).collect(),
             backed_up: if plan.scopes.contains(&BackupScope::All) {
@@ -98,6 +104,24 @@ impl Notes {
     pub fn text(&self, at: Timestamp) -> String {
         serde_json::to_string(&Self { at, ..self.clone() }).expect("plain data with string keys")
     }
+}
+
+/// The latest write-offs that have removed all of their accounts.
+fn write_offs(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>) -> Result<Vec<NotedWriteOff>, StoreError> {
+    let mut all = Vec::new();
+    for (id, mut record) in read::written_off_cells(view)? {
+        // The progress changes too often to be sent to every cell.
+        if record.rescue != Rescue::Ended {
+            record.rescue = Rescue::Waiting;
+        }
+        let cell =
+            cells.get(&id).filter(|cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired));
+        all.extend(cell.map(|cell| NotedWriteOff { id, cell: cell.clone(), record }));
+    }
+
+    all.sort_by_key(|one| Reverse(one.cell.since));
+    all.truncate(NOTED_WRITE_OFFS_MAX);
+    Ok(all)
 }
 
 /// The first names of lost buckets that have not come back.
@@ -132,8 +156,11 @@ pub fn forgotten(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Resul
     let merge =
         (!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
-    let Notes { at, settings, reserved_names, rollout, .. } = newest(reports);
-    let restore = configuration::newer(view, RestoreConfiguration { noted_at: at, settings, reserved_names, rollout })?;
+    let Notes { at, settings, reserved_names, rollout, written_off, .. } = newest(reports);
+    let restore = configuration::newer(
+        view,
+        RestoreConfiguration { noted_at: at, settings, reserved_names, rollout, written_off },
+    )?;
     Ok(merge.map(Proposal::from).into_iter().chain(restore.map(Proposal::from)).collect())
 }
 

@@ -30,19 +30,20 @@ use bulkhead_replica::Reader;
 pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
-    // A cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
+    // A cell may keep an account that was purged, or whose write-off the directory has forgotten. The first attempt may
+    // have got as far as serving it.
     let is_purged = read::tombstones::purged(&view, id)?.is_some();
     let named = copies.iter().find(|(cell, _)| wanted.force && wanted.to.as_ref() == Some(cell));
-    let has_locked = named.is_some_and(|(cell, copy)| {
-        is_purged && (matches!(copy.phase(), Some(Phase::Deposed | Phase::Following)) || copy.needs_decision())
+    let is_kept = named.is_some_and(|(cell, copy)| {
+        home.is_none() && (matches!(copy.phase(), Some(Phase::Deposed | Phase::Following)) || copy.needs_decision())
             || home.as_ref() == Some(cell)
     });
     let from = read::written_off(&view, id)?.map(|record| record.cell);
-    let Some(from) = from.or(wanted.to.clone().filter(|_| has_locked)) else { return Ok(None) };
+    let Some(from) = from.or(wanted.to.clone().filter(|_| is_kept)) else { return Ok(None) };
     if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
         return Ok(None);
     }
-    check(&view, id, &from, is_purged && !has_locked)?;
+    check(&view, id, &from, is_purged && !is_kept)?;
     drop(view);
     cx.relies_on_directory().await?;
     let mut activated = None;

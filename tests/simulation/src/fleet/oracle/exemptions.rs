@@ -59,7 +59,7 @@ pub fn may_skip_lost_cell(history: &History, is_announced: bool) -> bool {
     !is_announced || history.since(0, 0, &["write-off", "retire", "drain"]) || history.of(0, &["recover"]).count() > 1
 }
 
-/// Only the directory records a write-off, so a recovered one may not know the addresses of the cell's nodes.
+/// A directory that is recovered while a cell is lost may never learn the addresses of the cell's nodes.
 pub fn may_have_forgotten_write_off(history: &History) -> bool {
     history.since(0, 0, &["recover"])
 }
