@@ -9,7 +9,7 @@ use crate::{
     membership::{Membership, MembershipError, successors},
     memory::MemoryDisk,
     network,
-    open::{self, Parts},
+    open::{self, Parts, SharedParts},
     propose::{Leader, leader},
     quorum::NO_QUORUM,
     reports::{ReportPart, Reporter},
@@ -106,7 +106,7 @@ const WIPED: &str = "this node has lost its data";
 /// One member of a group.
 #[derive(Clone)]
 pub struct Replica {
-    pub(crate) parts: Arc<Parts>,
+    pub(crate) parts: SharedParts,
 }
 
 // Large futures are boxed, so that they are compiled here once and not in every crate that awaits them.
@@ -146,7 +146,7 @@ impl Replica {
         machine: Arc<dyn Machine>,
         env: Env,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
-        async move { Ok(Self { parts: Arc::new(open::open(config, machine, env, ground).await?) }) }.boxed()
+        async move { Ok(Self { parts: SharedParts::new(open::open(config, machine, env, ground).await?) }) }.boxed()
     }
 
     /// The API for peers, to be served on `config.peer`. All routes are below `/raft/`.

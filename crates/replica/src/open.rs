@@ -32,12 +32,33 @@ use bulkhead_service::{Env, auth::Token};
 use futures::FutureExt as _;
 use openraft::SnapshotPolicy;
 use std::{
+    borrow::Borrow,
     fs::File,
+    ops::Deref,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
+
+/// Hides [`Parts`] behind a trait object to shorten builds. Otherwise the compiler visits all of openraft's types each
+/// time it proves that a future with a replica is `Send`.
+#[derive(Clone)]
+pub(crate) struct SharedParts(Arc<dyn Borrow<Parts> + Send + Sync>);
+
+impl SharedParts {
+    pub fn new(parts: Parts) -> Self {
+        Self(Arc::new(parts))
+    }
+}
+
+impl Deref for SharedParts {
+    type Target = Parts;
+
+    fn deref(&self) -> &Parts {
+        (*self.0).borrow()
+    }
+}
 
 /// What the clones of a handle share.
 pub(crate) struct Parts {

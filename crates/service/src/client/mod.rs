@@ -2,7 +2,6 @@
 //!
 //! Never retries a call that may have been executed: [`ClientError`] says what is known, and the caller decides.
 
-mod carrier;
 mod connector;
 mod error;
 mod failover;
@@ -10,15 +9,14 @@ mod outside;
 mod pool;
 mod proxy;
 mod resolver;
+mod transport;
 
-pub use carrier::Transport;
 pub use connector::{Connector, Dial, Line, Stream};
 pub use error::ClientError;
 pub use failover::{Endpoints, may_ask_another};
 pub use outside::OutsideClient;
 pub use pool::{Pool, PoolError, ResponseBody};
-
-use carrier::Carrier;
+pub use transport::Transport;
 
 use crate::{auth::Token, limits, telemetry::trace_context};
 use bulkhead_model::{
@@ -50,7 +48,7 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
 /// A client for calls to our own processes. Cheap to clone; clones share the pool.
 #[derive(Debug, Clone)]
 pub struct Client {
-    carrier: Carrier,
+    transport: Arc<dyn Transport>,
     authorization: Option<HeaderValue>,
     /// The fleet in whose name the calls are made. Clones share it.
     fleet: Arc<OnceLock<HeaderValue>>,
@@ -62,7 +60,7 @@ impl Client {
     pub fn new(token: Option<&Token>, tls: Option<rustls::ClientConfig>) -> Self {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
-            carrier: Carrier::Pool(Pool::new(Connector::network(tls, None), None)),
+            transport: Arc::new(Pool::<Body>::new(Connector::network(tls, None), None)),
             authorization: token.map(Token::header),
             fleet: Arc::default(),
             scheme,
@@ -84,12 +82,7 @@ impl Client {
 
     /// Presents `token` on every call; `transport` carries the calls, with no network in between.
     pub fn over(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
-        Self {
-            carrier: Carrier::Other(transport),
-            authorization: token.map(Token::header),
-            fleet: Arc::default(),
-            scheme: "http",
-        }
+        Self { transport, authorization: token.map(Token::header), fleet: Arc::default(), scheme: "http" }
     }
 
     /// A request for [`Client::send`] to `path` (with its query) at `to`.
@@ -127,7 +120,7 @@ impl Client {
         let milliseconds = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
         sent.insert(headers::DEADLINE, HeaderValue::from(milliseconds));
         trace_context::inject(&Span::current(), sent);
-        let carried = tokio::time::timeout(patience, self.carrier.carry(request)).await;
+        let carried = tokio::time::timeout(patience, self.transport.carry(request)).await;
         carried.unwrap_or(Err(ClientError::TimedOut(patience)))
     }
 

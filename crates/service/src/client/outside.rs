@@ -1,19 +1,19 @@
 //! Calls to servers outside the fleet. Adds none of the fleet's headers, follows no redirects and does not retry.
 
-use super::{Carrier, ClientError, Connector, Pool, full, whole};
+use super::{Body, ClientError, Connector, Pool, Transport, full, whole};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// A client over [`Connector::outside`]. Cheap to clone; clones share the connections.
 #[derive(Debug, Clone)]
-pub struct OutsideClient(Carrier);
+pub struct OutsideClient(Arc<dyn Transport>);
 
 impl OutsideClient {
     /// Without `tls`, only `http://` URLs work.
     pub fn new(tls: Option<rustls::ClientConfig>) -> Self {
-        Self(Carrier::Pool(Pool::new(Connector::outside(tls), None)))
+        Self(Arc::new(Pool::<Body>::new(Connector::outside(tls), None)))
     }
 
     /// Sends a request and returns the response with any status.

@@ -1,0 +1,45 @@
+//! How a call reaches another process: over pooled connections, or over a simulated network.
+
+use super::{Body, ClientError, Pool};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use std::{error::Error, fmt};
+
+/// Carries calls to other processes.
+pub trait Transport: Send + Sync {
+    /// Carries one call to the address in its URI.
+    ///
+    /// # Errors
+    /// The kind of error tells whether the call may have been executed.
+    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>>;
+}
+
+impl Transport for Pool<Body> {
+    fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        if is_lost(&request) {
+            return Box::pin(std::future::pending());
+        }
+
+        let pool = self.clone();
+        Box::pin(async move {
+            let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
+            Ok(response.map(|body| body.map_err(boxed).boxed_unsync()))
+        })
+    }
+}
+
+/// Whether an injected fault cuts this process off from the request's destination. The call then hangs until it times out.
+fn is_lost(request: &Request<Body>) -> bool {
+    request.uri().authority().is_some_and(|to| crate::faults::injected().loses(to.as_str()))
+}
+
+fn boxed(error: hyper::Error) -> Box<dyn Error + Send + Sync> {
+    Box::new(error)
+}
+
+impl fmt::Debug for dyn Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transport")
+    }
+}
