@@ -192,6 +192,30 @@ def test_failover_that_the_directory_forgot_leaves_its_writes_and_revocations(fl
 
 
 @one_cell
+def test_legal_hold_from_a_failover_that_the_directory_forgot_survives_a_purge(fleet, account):
+    add_standbys(fleet, account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c1")
+    fail_over(fleet, account, "c3")
+    account.s3.put_object(Bucket="data", Key="late", Body=LATE["late"], ObjectLockLegalHoldStatus="ON")
+    wait("the object in c4", lambda: fleet.objects("c4") == 1)
+    for cell in ("c4", "c3"):
+        fleet.nodes("kill", cell)
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c1")
+    recover_directory_on_hold(fleet, older)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", "c3", "--yes", "--wait", 0))
+    fleet.nodes("start", "c4")
+    wait("the warning", lambda: "never reached" in health(fleet))
+
+    wait("the purge", lambda: fleet.run("account", "delete", account.id, "--purge", "--now", "--yes"))
+
+    wait("a decision about the copy", lambda: "because it was purged" in health(fleet) or not fleet.objects("c4"))
+    assert fleet.objects("c4") == 1
+
+
+@one_cell
 def test_locked_version_of_a_purged_account_is_copied_out_of_a_returned_cell(fleet, account):
     machines = lose_write_that_c4_has(fleet, account)
     write_off(fleet, "c4")

@@ -57,12 +57,25 @@ pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure
 /// Whether the copy of a purged account may have locked versions that the purge did not see.
 pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> {
     let Link { account, cell, .. } = copy;
-    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
-    let known =
-        read::restrictions(&cx.directory.view().await.map_err(transient)?, Some(*account)).map_err(transient)?;
+    let locks = cx.cells.all_locks(cell, *account).await.map_err(transient)?;
+    if locks == AccountLocks::default() {
+        return Ok(false);
+    }
+    // The tenant may have removed the other kinds of lock after the copy's last update, but not this one.
+    if locks.compliance_until.is_some() {
+        return Ok(true);
+    }
 
-    Ok(compare(&known, &held, cell, None, copy.status().await?.read_to).is_some()
-        && cx.cells.all_locks(cell, *account).await.map_err(transient)? != AccountLocks::default())
+    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
+    let follows = cx.cells.source_of_copy(cell, *account).await.map_err(transient)?;
+    let read_to = copy.status().await?.read_to;
+
+    let view = cx.directory.view().await.map_err(transient)?;
+    let mut known = read::restrictions(&view, Some(*account)).map_err(transient)?;
+    if let Some(source) = &follows {
+        add_unexplained_loss(cx, &view, &mut known, &held, source).map_err(transient)?;
+    }
+    Ok(compare(&known, &held, cell, None, read_to).is_some())
 }
 
 /// Whether the account has a copy in `cell` that may have changes which the account has lost.
@@ -119,13 +132,8 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
 
     let view = cx.directory.view().await.map_err(transient)?;
     let has_records = known.entries().any(|(subject, _)| subject.is_loss());
-    if let Some(source) = &follows
-        && *source != home.cell
-        && let Some(at) = unexplained_loss(cx, &view, &known.newer_than(&held), source).map_err(transient)?
-    {
-        // If no loss is on record, the account may lack everything that the copy has read.
-        let has_record = known.newer_than(&held).imposed().any(Subject::is_loss);
-        known.impose(Subject::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, at);
+    if let Some(source) = follows.as_ref().filter(|source| **source != home.cell) {
+        add_unexplained_loss(cx, &view, &mut known, &held, source).map_err(transient)?;
     }
     // Before format 13, losses were not recorded.
     let is_missing =
@@ -141,6 +149,23 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
     // An incomplete copy cannot be served, however far it has read.
     let is_incomplete = suspicion.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);
     Ok(suspicion.filter(|_| !is_incomplete))
+}
+
+/// Adds an entry to `known` if the source of a copy may have lost changes without a record.
+fn add_unexplained_loss(
+    cx: &Context,
+    view: &dyn Reader,
+    known: &mut Restrictions,
+    held: &Restrictions,
+    source: &CellId,
+) -> Result<(), StoreError> {
+    let later = known.newer_than(held);
+    if let Some(at) = unexplained_loss(cx, view, &later, source)? {
+        // If no loss is on record, the account may lack everything that the copy has read.
+        let has_record = later.imposed().any(Subject::is_loss);
+        known.impose(Subject::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, at);
+    }
+    Ok(())
 }
 
 /// When a copy's source may have lost changes, unless one of the `later` losses accounts for that. The record of the
