@@ -6,6 +6,7 @@ import pytest
 from support.disasters import (
     back_up,
     fetch_restrictions,
+    health,
     is_in_index,
     recover_directory,
     recover_directory_on_hold,
@@ -15,7 +16,7 @@ from support.disasters import (
 from support.errors import DENIED, OK, outcome
 from support.fleet import DEADLINE_SECONDS, FAR, moment, one_cell, read, wait
 from support.identities import accounts_in_two_cells, create_user
-from support.policies import SECRET, allow, deny_if, policy, tags
+from support.policies import SECRET, allow, deny, deny_if, policy, tags
 from support.sessions import role, tenant
 from support.unsent import fail_over_without, merge
 
@@ -36,6 +37,30 @@ def test_bucket_that_was_recreated_without_its_policy_stays_private(fleet, accou
     fleet.run("account", "rewind", account.id, "--at", before, "--yes")
 
     assert outcome(guest.s3.list_objects_v2, Bucket="data") == DENIED
+
+
+@one_cell
+def test_merge_into_a_recreated_bucket_keeps_the_denial_of_the_lost_one(fleet, account):
+    user = create_user(account, "reader", policy(allow()))
+    fleet.standby(account)
+
+    def write_secret():
+        account.bucket("data")
+        denial = deny("s3:GetObject", "arn:aws:s3:::data/*", Principal={"AWS": f"arn:aws:iam::{account.id}:user/reader"})
+        account.s3.put_bucket_policy(Bucket="data", Policy=policy(denial))
+        account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+
+    fleet.nodes("start", fail_over_without(fleet, account, write_secret))
+    wait("the saved write", lambda: f"account unsent {account.id}" in health(fleet))
+    fleet.caught_up()
+    account.bucket("data")
+
+    assert merge(fleet, account) == {}
+
+    assert read(account.s3, "data", "k") == b"secret"
+    assert read(user.s3, "data", "k") == DENIED
+    fleet.run("account", "timers", account.id, "--confirm", "--restore-access", "--yes")
+    wait("the restored access", lambda: read(user.s3, "data", "k") == b"secret")
 
 
 @one_cell

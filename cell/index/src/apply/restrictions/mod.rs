@@ -11,7 +11,9 @@ use crate::{
     copy,
     identity::UserKey,
     keys,
-    restrictions::{self, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter},
+    restrictions::{
+        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter,
+    },
     rewind::RewindCommand,
 };
 use bulkhead_model::{
@@ -102,6 +104,16 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         }
     }
     Ok(objects::restrict(draft, account, &new)?)
+}
+
+/// Gives a bucket the denials that were added to an earlier bucket with its name.
+pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, bucket: &str) -> Result<(), StoreError> {
+    let all = restrictions::of(draft.view(), account)?;
+    let mut filter = Filter::new(&all.filter(|subject, _| matches!(subject, Subject::Denial { .. })));
+    filter.is_late = true;
+
+    let row = ItemRow::of(draft, account, Item::new(ItemKind::BucketAccess, bucket))?;
+    restrict_rows(draft, row.as_slice(), filter)
 }
 
 /// Leaves out the tags of resources that no policy tests.

@@ -75,7 +75,13 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     let Kept { bucket, key, origin } = Kept::parse(id).ok_or(Refusal::NotImported)?;
     // Another account may have the name by now.
     let own = draft.get(&keys::buckets::by_name(&bucket))?.filter(|own| own.owner == state.owner);
-    let at = At { bucket: own.ok_or(Refusal::NoSuchBucket)?.id, key: &key };
+    let own = own.ok_or(Refusal::NoSuchBucket)?;
+    // The version was written to an earlier bucket, whose policy may have protected it.
+    if own.created >= origin.modified {
+        restrictions::inherit_denials(draft, state.owner, &bucket)?;
+    }
+
+    let at = At { bucket: own.id, key: &key };
     let (name, is_last) = (state.name.clone(), state.usage.objects == 1);
     batch(draft, (hidden, state), Limit::Capacity, |writer| {
         writer.change.remove(Usage { bytes: object.len, objects: 1 });
