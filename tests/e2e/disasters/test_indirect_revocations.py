@@ -151,10 +151,12 @@ def test_revocations_in_an_unreadable_backup_apply_as_soon_as_it_can_be_read(fle
     unmounted = Path(fleet.backups).rename(Path(fleet.dir, "unmounted"))
     done = wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
     assert "cannot be read" in done.output
+    wait("the warning", lambda: "revocations in backups" in health(fleet))
 
     unmounted.rename(fleet.backups)
 
     wait("the revocation", lambda: outcome(user.s3.list_buckets) == DENIED)
+    wait("the end of the warning", lambda: "revocations in backups" not in health(fleet))
 
 
 @one_cell

@@ -13,7 +13,7 @@ use crate::{
     limits::{OPERATIONS_CHECKED, PROBLEMS_MAX, RECHECK_TIMEOUT, RETURNED_CELL_REPORTED, UNOBSERVED_CELLS_ASKED},
     placement::plan::headroom,
     recovery,
-    transfers::moves,
+    transfers::{backups::plan::IMPORT_RESTRICTIONS_JOB, moves},
 };
 use bulkhead_api::health::{Health, Kind, Problem, Severity};
 use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::Process, text};
@@ -169,6 +169,8 @@ fn of_control_plane(
         let age = recovery::read::age(&backup.dir, now).unwrap_or(listening);
         found.extend(rules::of_backup(cx.node, age, Duration::from_secs(backup.every_seconds)));
     }
+    let import = cx.jobs.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB);
+    found.extend(import.as_ref().and_then(rules::decisions::of_restriction_import));
     found.extend(rules::of_processes(heard, &members, cx.node, listening, now));
     found
 }

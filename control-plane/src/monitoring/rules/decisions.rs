@@ -1,9 +1,12 @@
 //! Problems that last until an operator or a tenant makes a decision.
 
 use super::{Found, warning};
-use crate::directory::record::gone::Rescue;
+use crate::{directory::record::gone::Rescue, limits::JOB_FAILURES_SHOWN};
 use bulkhead_api::health::Kind;
-use bulkhead_model::{AccountId, CellId, api::cell::PendingAccounts};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::cell::{JobStatus, PendingAccounts},
+};
 
 pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
     let paused = pending.paused.iter().map(|account| {
@@ -48,6 +51,18 @@ pub fn of_lost_standby(account: AccountId, cell: &CellId) -> Found {
         "none, unless their cell is lost",
         format!("add another standby, or run `bulkhead account standby remove {account} {cell}`"),
     )
+}
+
+/// Takes the status of the job that imports restrictions from the backup target.
+pub fn of_restriction_import(job: &JobStatus) -> Option<Found> {
+    let error = job.last_error.as_ref().filter(|_| job.failures >= JOB_FAILURES_SHOWN)?;
+    Some(warning(
+        Kind::JobFails,
+        "revocations in backups",
+        format!("they cannot be read after a recovery: {}", error.why),
+        "access that was revoked shortly before the recovery may work again",
+        "make the backup target readable; if it is lost, set a new one and ask the tenants to repeat their revocations",
+    ))
 }
 
 /// `rescue` is `None` if the directory has no record of a write-off.

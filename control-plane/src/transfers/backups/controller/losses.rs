@@ -53,10 +53,12 @@ impl ImportRestrictions {
             if let Some(latest) = losses.map(|(_, entry)| entry.imposed).max()
                 && self.losses.insert(account, latest) != Some(latest)
                 && !self.pending.contains(&account)
-// Every backup imports the restrictions itself.
-&& backups::read::backup(&view, account)?.and_then(|record| record.backup.last).is_none_or(|last| last.at <= latest)
             {
-                self.pending.push_front(account);
+                // Every backup imports the restrictions itself.
+                let last_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+                if last_backup.is_none_or(|last| last.at <= latest) {
+                    self.pending.push_front(account);
+                }
             }
             Ok(())
         })
@@ -64,7 +66,7 @@ impl ImportRestrictions {
 }
 
 impl Job for ImportRestrictions {
-    const NAME: &'static str = "restrictions in backups";
+    const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB;
     type Error = BackupError;
 
     async fn step(&mut self) -> Result<Duration, BackupError> {

@@ -23,6 +23,9 @@ use bulkhead_api::{BackupPoint, BackupRestore, BeginBackupRestore, CellState, Re
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::Presence;
 
+/// The job that reads revocations from the backup target after a recovery.
+pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";
+
 /// # Errors
 /// Says why the account cannot be restored in this way.
 pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
