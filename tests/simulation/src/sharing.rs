@@ -5,6 +5,7 @@
 use crate::{
     book,
     client::{Client, Ended, Reply, account},
+    fleet::oracle::exemptions,
     pieces::{self, PIECE_BYTES},
     workload,
     world::World,
@@ -201,11 +202,8 @@ impl SharedObjects {
 /// The origins of the blobs by which transfers have made an account grow.
 pub fn stored_twice(view: &dyn Reader, account: AccountId) -> Vec<BlobId> {
     let mut found = sharing::duplicates(view, account);
-    // The cell that wrote an inline body does not know its bucket, so the first copy that arrives from another cell cannot share it.
-    let is_inline = |origin| view.get(inline::FAMILY, &inline::key(origin)).expect("memory").is_some();
-    found.retain(|origin, blobs| blobs.len() > 2 || !blobs.contains(origin) || !is_inline(*origin));
-    // A body that a full cell has stored as a chunk is kept beside its inline form.
-    found.retain(|_, blobs| blobs.len() > 2 || blobs.iter().filter(|blob| is_inline(**blob)).count() != 1);
+    let is_inline = |blob| view.get(inline::FAMILY, &inline::key(blob)).expect("memory").is_some();
+    found.retain(|origin, blobs| !exemptions::may_be_stored_twice(*origin, blobs, is_inline));
     found.into_keys().collect()
 }
 

@@ -8,7 +8,7 @@ mod features;
 mod history;
 mod installer;
 mod operator;
-mod oracle;
+pub mod oracle;
 mod plan;
 mod programs;
 mod provisioner;

@@ -6,6 +6,8 @@ use crate::fleet::{
     programs::Cell,
 };
 use bulkhead_api::health::{Kind, Problem};
+use bulkhead_cell_index::record::BlobId;
+use std::collections::BTreeSet;
 
 impl History {
     /// Whether a forced failover or a restore may have left a change behind.
@@ -87,6 +89,14 @@ pub fn may_have_rollout_object(history: &History) -> bool {
 pub fn may_have_duplicate_blobs(history: &History, account: usize) -> bool {
     history.since(0, account, &["merge"])
         || ["damage-chunk", "restore-objects"].iter().all(|kind| history.since(0, account, &[kind]))
+}
+
+/// The cell that wrote an inline body does not know its bucket, so the first copy that arrives from another cell cannot
+/// share it. A body that a full cell has stored as a chunk cannot share its inline form either.
+pub fn may_be_stored_twice(origin: BlobId, blobs: &BTreeSet<BlobId>, is_inline: impl Fn(BlobId) -> bool) -> bool {
+    let has_inline_original = blobs.contains(&origin) && is_inline(origin);
+    let has_both_forms = blobs.iter().filter(|blob| is_inline(**blob)).count() == 1;
+    blobs.len() <= 2 && (has_inline_original || has_both_forms)
 }
 
 /// A correct warning that the simulated operator leaves alone. This never excuses a missing warning.
