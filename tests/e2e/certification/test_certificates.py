@@ -80,9 +80,24 @@ def assert_only_a_matching_certificate_verifies(fleet, valid, public_key):
         assert refused.returncode != 0 and reason in refused.stdout + refused.stderr
 
 
+def assert_measures_coded_reads(certificate, report):
+    thresholds = {criterion["what"]: criterion["threshold"] for criterion in certificate["statement"]["criteria"]}
+    for name in ("coded_read_bytes_per_second", "coded_chunks_reconstructed", "disk_loss_repaired_chunks"):
+        assert thresholds[name]["at_least"] > 0
+    assert "coded data read at" in report
+
+
+# In CI, cells/test_placement.py certifies replicated cells.
 @pytest.mark.alone
-@blueprint(**MODEST_BLUEPRINT)
-def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet, scratch):
+@pytest.mark.parametrize(
+    "is_coded",
+    [
+        pytest.param(True, id="coded", marks=blueprint(**CODED_BLUEPRINT)),
+        pytest.param(False, id="replicated", marks=[blueprint(**MODEST_BLUEPRINT), pytest.mark.release]),
+    ],
+)
+@one_cell
+def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet, scratch, is_coded):
     # An object that a killed run has left must not prevent certification.
     nodes = processes(fleet, cell="c1")
     wait("the leftover object", begin_certification(nodes)[nodes[0]].succeeds)
@@ -102,6 +117,8 @@ def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet,
     report = (scratch / "report.html").read_text()
     assert "<svg" in report and "lost disk repaired at" in report
     assert "NaN" not in report and "<script" not in report
+    if is_coded:
+        assert_measures_coded_reads(certificate, report)
 
     excuse_slowness(certificate)
     sign(certificate, key_file)
@@ -109,19 +126,6 @@ def test_quick_certificate_is_valid_only_for_its_cell_blueprint_and_build(fleet,
     valid.write_text(json.dumps(certificate))
     assert_only_a_matching_certificate_verifies(fleet, valid, f"{key_file}.pub")
     fleet.loadtest("diff", valid, valid)
-
-
-@pytest.mark.alone
-@blueprint(**CODED_BLUEPRINT)
-@one_cell
-def test_the_certificate_of_a_coded_cell_has_its_read_rate_with_an_az_down(fleet, scratch):
-    certificate = certify(fleet, scratch)
-
-    excuse_slowness(certificate)
-    thresholds = {criterion["what"]: criterion["threshold"] for criterion in certificate["statement"]["criteria"]}
-    for name in ("coded_read_bytes_per_second", "coded_chunks_reconstructed", "disk_loss_repaired_chunks"):
-        assert thresholds[name]["at_least"] > 0
-    assert "coded data read at" in (scratch / "report.html").read_text()
 
 
 @pytest.mark.load

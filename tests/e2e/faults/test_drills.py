@@ -70,6 +70,8 @@ def test_nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain(fleet, 
     drill(fleet, f"moves --private-cluster {size} --faults 2 --undo-after 1 --any-speed")
 
 
+# In CI, the fleet simulation checks the event of every upload under the same faults.
+@pytest.mark.release
 @pytest.mark.unstarted
 def test_every_upload_has_its_event_despite_kills_and_a_move(fleet):
     drill(fleet, "events --private-cluster --uploads 500 --clients 4")

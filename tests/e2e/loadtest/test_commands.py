@@ -13,6 +13,8 @@ def test_racers_have_exactly_one_winner(fleet):
     drill(fleet, "racers")
 
 
+# In CI, the unit test `ten_prefixes_touch_ten_entries_however_many_keys_they_fold` covers this.
+@pytest.mark.release
 @one_cell
 def test_a_delimiter_listing_touches_as_many_keys_as_prefixes(fleet):
     drill(fleet, "listing --keys 5000 --page 500")

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from support import dedup
 from support.coded import CODED, MIB, Cell, coded
 from support.fleet import DEADLINE_SECONDS, blueprint, one_cell, read, wait
@@ -87,6 +88,8 @@ def fill(objects):
     return 9 * MIB
 
 
+# In CI, the simulation `coding_works_with_transfers_and_lost_disks` covers this.
+@pytest.mark.release
 @coded
 def test_coded_objects_and_packs_survive_a_move_a_failover_and_a_restore(fleet):
     account = fleet.account("a")

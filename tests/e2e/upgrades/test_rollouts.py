@@ -21,8 +21,8 @@ def test_dev_up_after_a_rebuild_upgrades_the_fleet_and_a_rollback_undoes_it(flee
     fleet.script("rollouts", "rebuild")
 
 
-# The script stamps one more cell, so both rollouts cross cells.
-@pytest.mark.parametrize((), [pytest.param(id="small", marks=one_cell), pytest.param(id="large", marks=pytest.mark.release)])
+# In CI, the test above and the Terraform cell finish rollouts, and the fleet simulation adds the crashes.
+@pytest.mark.release
 def test_good_build_reaches_all_processes_under_load_despite_a_control_plane_crash(fleet):
     fleet.script("rollouts", "good_build")
 
