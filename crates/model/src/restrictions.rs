@@ -71,6 +71,8 @@ pub enum Subject {
         cell: Option<CellId>,
         position: u64,
     },
+    /// The account was deleted, and could still be undeleted. A directory that has it as active suspends it.
+    Deletion,
 }
 
 impl Subject {
@@ -86,7 +88,7 @@ impl Subject {
     /// `None` if the entry is never forgotten.
     fn history_bytes(&self) -> Option<usize> {
         match self {
-            Self::Suspension | Self::Region(_) | Self::Forgotten => None,
+            Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
                 Some(ENTRY_BYTES)

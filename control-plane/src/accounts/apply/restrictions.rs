@@ -45,7 +45,8 @@ fn restrict_account(
     let Some(before) = read::account(set.view, id)?.filter(|known| is_settled(known.state)) else { return Ok(()) };
     let mut account = Account { regions: restrictions.regions(before.regions.clone()), ..before.clone() };
     // A recovery also suspends accounts that may have been deleted, so a lifted entry resumes nothing here.
-    if account.state == AccountState::Active && restrictions.is_imposed(&Subject::Suspension) == Some(true) {
+    let is_closed = restrictions.imposed().any(|subject| matches!(subject, Subject::Suspension | Subject::Deletion));
+    if account.state == AccountState::Active && is_closed {
         account.state = AccountState::Suspended;
         account.since = set.time();
     }
@@ -121,9 +122,25 @@ pub fn track(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
         let known = latest(set, account)?;
         let mut changed = known.clone();
         changes.into_iter().for_each(|(subject, is_imposed)| changed.set(subject, is_imposed, set.time()));
-        set.put(keys::META, keys::restrictions(account), &StoredRestrictions(known.merge(&changed)));
+        if changed != known {
+            set.put(keys::META, keys::restrictions(account), &StoredRestrictions(known.merge(&changed)));
+        }
     }
     Ok(())
+}
+
+/// Handles a command that repeats a restriction. A directory on hold may not know that it was lifted in between.
+pub(super) fn repeat(set: &mut ChangeSet<'_>, id: AccountId, subject: Subject) -> Decision<()> {
+    if set.format < V13 || !read::is_on_hold(set.view)? {
+        return Ok(());
+    }
+
+    let mut restrictions = read::restrictions(set.view, Some(id))?;
+    restrictions.impose(subject, set.time());
+    set.put(keys::META, keys::restrictions(Some(id)), &StoredRestrictions(restrictions));
+
+    let mut account = set.require_account(id)?;
+    Ok(settings::changed(set, id, &mut account)?)
 }
 
 /// The restrictions including those that this command has stored.
@@ -167,10 +184,13 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
 
 fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
     let was_suspended = before.state == AccountState::Suspended;
-    // The suspension of a written-off account may be older than this format.
-    let Some(after) = after else { return Vec::from_iter(was_suspended.then_some((Subject::Suspension, true))) };
+    let mut changes = Changes::from_iter(deletion_change(before.state, after.map(|after| after.state)));
+    let Some(after) = after else {
+        // The suspension of a written-off account may be older than this format.
+        changes.extend(was_suspended.then_some((Subject::Suspension, true)));
+        return changes;
+    };
 
-    let mut changes = Changes::new();
     if after.state == if was_suspended { AccountState::Active } else { AccountState::Suspended } {
         changes.push((Subject::Suspension, !was_suspended));
     }
@@ -181,6 +201,16 @@ fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
         changes.extend(regions.map(|region| (Subject::Region(region.clone()), !after.regions.contains(region))));
     }
     changes
+}
+
+/// An account that has left the directory comes back only at an operator's request, so its entry is lifted.
+fn deletion_change(before: AccountState, after: Option<AccountState>) -> Option<(Subject, bool)> {
+    match after {
+        Some(state) if state == before => None,
+        Some(AccountState::Deleted) => Some((Subject::Deletion, true)),
+        Some(AccountState::Active | AccountState::Suspended) | None => Some((Subject::Deletion, false)),
+        Some(AccountState::Creating | AccountState::Deleting | AccountState::Purging) => None,
+    }
 }
 
 fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Subject, bool)> {

@@ -1,5 +1,6 @@
 //! Quota, suspension and disabled keys of an account. They are recorded here first; the controller then sends them to the account's cell.
 
+use super::restrictions;
 use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
@@ -15,6 +16,7 @@ use bulkhead_api::OperationKind;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::{AccountState, Quota},
+    restrictions::Subject,
 };
 use bulkhead_replica::StoreError;
 
@@ -36,6 +38,9 @@ pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) ->
     let mut record = set.require_account(id)?;
     let purges = to == AccountState::Purging;
     if record.state == to {
+        if to == AccountState::Suspended {
+            restrictions::repeat(set, id, Subject::Suspension)?;
+        }
         return Ok(record.operation.filter(|_| purges).map_or(Done::Ok, |operation| Done::Operation { operation }));
     }
     let is_plain = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
@@ -71,6 +76,8 @@ pub fn switch_key(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disa
     if known.disabled != disabled {
         set.put_key(&key, &Key { disabled, ..known })?;
         changed(set, id, &mut record)?;
+    } else if disabled {
+        restrictions::repeat(set, id, Subject::DisabledKey(key))?;
     }
     Ok(Done::Ok)
 }
