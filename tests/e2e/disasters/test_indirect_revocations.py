@@ -88,6 +88,23 @@ def test_narrowed_replication_and_removed_notifications_do_not_resume(fleet, acc
 
 
 @one_cell
+@pytest.mark.parametrize("destination", ["data", "other"])
+def test_restore_of_a_deleted_object_does_not_lift_a_denial_by_tag(fleet, account, destination):
+    user = create_user(account, "reader", policy(allow(), deny_if("s3:GetObject", SECRET)))
+    for bucket in ("data", "other"):
+        account.bucket(bucket)
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    back_up(fleet, account)
+    account.s3.put_object_tagging(Bucket="data", Key="k", Tagging={"TagSet": tags(**{"class": "secret"})})
+    account.s3.delete_object(Bucket="data", Key="k")
+
+    fleet.run("backup", "restore", account.id, "--bucket", "data", "--into", destination, "--yes")
+
+    assert read(account.s3, destination, "k") == b"secret"
+    assert read(user.s3, destination, "k") == DENIED
+
+
+@one_cell
 def test_bucket_restore_does_not_lift_a_denial_by_tag(fleet, account):
     user = create_user(account, "reader", policy(allow(), deny_if("s3:GetObject", SECRET)))
     account.bucket("data")

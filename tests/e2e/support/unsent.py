@@ -18,6 +18,23 @@ def fail_over_without(fleet, account, write):
     return home
 
 
+def fail_over_unnoticed(fleet, account, change):
+    """Like `fail_over_without` for an account in c1, but the directory does not learn of the change either."""
+
+    def change_and_kill():
+        fleet.control_plane("stop")
+        change()
+        fleet.nodes("kill", "c1")
+        fleet.control_plane("start")
+
+    fail_over_without(fleet, account, change_and_kill)
+
+
+def fail_over(fleet, account, cell):
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", cell, "--force", "--yes"))
+    wait(f"{cell} to serve", account.s3.list_buckets)
+
+
 def merge(fleet, account, *more):
     """Returns why each skipped version was skipped."""
     done = fleet.run("account", "unsent", account.id, "--merge", "--json", *more, check=False)

@@ -94,7 +94,7 @@ fn restored(
     if written >= Some(began) {
         return Ok(());
     }
-    if current.map(|current| current.marks.tags).unwrap_or_default() != object.marks.tags {
+    if current.is_none_or(|current| current.marks.tags != object.marks.tags) {
         restrictions::objects::restrict_revived(
             draft,
             state.owner,

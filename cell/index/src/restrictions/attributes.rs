@@ -3,7 +3,11 @@
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
 use crate::{identity::Identity, version::Tags};
-use bulkhead_model::restrictions::Subject;
+use bulkhead_model::{
+    Timestamp,
+    restrictions::{Restrictions, Subject},
+};
+use std::collections::BTreeMap;
 
 /// The ends of the scopes.
 pub const OF_PRINCIPAL: &str = ":attributes";
@@ -26,6 +30,37 @@ pub fn set(tags: &mut Tags, attribute: &str) {
         tags.retain(|(other, _)| other != key);
         tags.push((key.into(), value.into()));
     }
+}
+
+/// The entries of `selected` that no later change in `all` has replaced. Two cells can each have changed the same tag
+/// or attribute, and their entries arrive in any order.
+pub fn without_replaced(selected: &Restrictions, all: &Restrictions) -> Restrictions {
+    let mut last_changed = BTreeMap::<_, Timestamp>::new();
+    let mut last_set = BTreeMap::<_, Timestamp>::new();
+    for (subject, entry) in all.entries() {
+        let Some(attribute) = single_valued(subject) else { continue };
+        let note = |latest: &mut Timestamp| *latest = entry.imposed.max(*latest);
+        note(last_changed.entry(attribute).or_default());
+        if matches!(subject, Subject::Denial { .. }) && !entry.is_lifted {
+            note(last_set.entry(attribute).or_default());
+        }
+    }
+
+    selected.clone().filter(|subject, entry| {
+        // The removal of a value still applies after the removal of another one.
+        let latest = if matches!(subject, Subject::Denial { .. }) { &last_changed } else { &last_set };
+        single_valued(subject).and_then(|attribute| latest.get(&attribute)).is_none_or(|at| *at <= entry.imposed)
+    })
+}
+
+/// The scope and the name of an attribute that has one value at a time.
+fn single_valued(subject: &Subject) -> Option<(&str, &str)> {
+    let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
+    if scope.ends_with(LATEST_VALUE) {
+        return Some((scope, ""));
+    }
+    let (key, _) = what.strip_prefix("Tag/").filter(|_| scope.ends_with(OF_RESOURCE))?.split_once('=')?;
+    Some((scope, key))
 }
 
 /// The condition key in lower case, if the subject's scope has this end.

@@ -32,7 +32,7 @@ use std::collections::BTreeSet;
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
 const ALIAS: &str = "kms:ResourceAliases=";
-const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
+pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
     r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
@@ -118,14 +118,7 @@ impl Filter {
                 topic.subscriptions.retain(|one| self.is_current(&scope("topic"), format!("subscription {}", one.id)));
             })?,
             ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
-            ItemKind::Replication => edit(&stored, |replication: &mut Replication| {
-                for rule in replication.rules.iter_mut().filter(|rule| rule.is_enabled) {
-                    rule.is_enabled = self.is_current(
-                        &scope("bucket"),
-                        format!("replica {} {}", rule.destination.bucket, digest(&rule.filter)),
-                    );
-                }
-            })?,
+            ItemKind::Replication => edit(&stored, |replication| self.replication(&scope("bucket"), replication))?,
             ItemKind::Notifications => edit(&stored, |Notifications(rules): &mut Notifications| {
                 rules.retain(|rule| {
                     self.is_current(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
@@ -237,6 +230,23 @@ impl Filter {
         };
         if after != before {
             access.block = Some(after);
+        }
+    }
+
+    fn replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
+        for rule in rules.iter_mut().filter(|rule| rule.is_enabled) {
+            let name = format!("replica {} {}", rule.destination.bucket, digest(&rule.filter));
+            let permissions = digest(&(&role, rule.destination.account));
+
+            if rule.markers != Some(false) && !self.is_current(scope, format!("{name} delete markers")) {
+                rule.markers = Some(false);
+            }
+            if rule.named_keys == Some(true) && !self.is_current(scope, format!("{name} SSE-KMS")) {
+                rule.named_keys = None;
+                rule.destination.key = None;
+            }
+            let has_same_permissions = self.is_current(scope, format!("{name} as {permissions}"));
+            rule.is_enabled = self.is_current(scope, name) && has_same_permissions;
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::{
     accounts::command::MergeRestrictions,
     cell_client::{CellError, Cells},
+    context::Context,
     directory::{Directory, DirectoryError, format::V13, read},
 };
 use bulkhead_model::{
@@ -62,6 +63,29 @@ pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, c
     // This tells the cell that the directory has them.
     if directory.replica().version() >= V13 {
         cells.merge_restrictions(cell, account, &merged).await?;
+    }
+    Ok(())
+}
+
+/// Prepares a restore from the bucket `source` into `destination`, whose objects may then have outdated tags.
+pub async fn pass_on_tag_changes(
+    cx: &Context,
+    account: AccountId,
+    home: &CellId,
+    source: &str,
+    destination: &str,
+) -> Result<(), CellError> {
+    let mut entries = Restrictions::default();
+    for subject in cx.cells.restrictions(home, account).await?.imposed() {
+        if let Subject::ObjectTags { bucket, epoch } = subject
+            && bucket == source
+        {
+            entries.impose(Subject::ObjectTags { bucket: destination.into(), epoch: *epoch }, cx.env.clock.wall());
+        }
+    }
+
+    if !entries.is_empty() {
+        cx.cells.merge_restrictions(home, account, &entries).await?;
     }
     Ok(())
 }

@@ -118,6 +118,9 @@ pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, bucket:
 
 /// Leaves out the tags of resources that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
+    let all = restrictions::of(draft.view(), account)?.merge(restrictions);
+    let restrictions = attributes::without_replaced(restrictions, &all);
+
     let key = |subject: &Subject| {
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
     };
@@ -131,7 +134,7 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
     let is_label = |subject: &Subject| {
         attributes::key(subject, attributes::OF_RESOURCE).is_some_and(|key| untested.contains(&key))
     };
-    let mut filter = Filter::new(&restrictions.clone().filter(|subject, _| !is_label(subject)));
+    let mut filter = Filter::new(&restrictions.filter(|subject, _| !is_label(subject)));
     filter.untested_keys = untested;
     Ok(filter)
 }

@@ -21,7 +21,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, SESSION_DURATION},
-        grants::Filter,
+        grants::{DENY_ALL, Filter},
         withdrawals,
     },
     undo::UndoCommand,
@@ -92,6 +92,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let own = rows.iter().filter(|row| row.account == account);
         let mut changed = changed_grants(draft, own.clone())?;
+        changed.extend(deleted_identities(draft, own.clone())?);
         let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
         if source == Source::Request
             && is_inherited
@@ -208,9 +209,6 @@ fn changed_grants<'r>(
             }
             continue;
         }
-        if let (ItemKind::Role, Some(role), None) = (item.kind, &old, &new) {
-            changes.push((Subject::RoleSessions(format::decode::<Identity>(role)?.id), true));
-        }
         before.apply(draft, *account, item, old)?;
         after.apply(draft, *account, item, new)?;
     }
@@ -225,6 +223,33 @@ fn changed_grants<'r>(
         changes.retain(|(subject, _)| {
             [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE].iter().all(|kind| attributes::key(subject, kind).is_none())
         });
+    }
+    Ok(changes)
+}
+
+/// A deleted user or role that comes back is denied everything, because the policies of resources may still name it.
+fn deleted_identities<'r>(
+    draft: &Draft<'_>,
+    rows: impl Iterator<Item = &'r ItemRow>,
+) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let mut before = BTreeMap::new();
+    let mut after = BTreeSet::new();
+    for ItemRow { item, family, key, .. } in rows.filter(|row| matches!(row.item.kind, ItemKind::User | ItemKind::Role))
+    {
+        if let Some(old) = draft.stored(*family, key)? {
+            before.insert(format::decode::<Identity>(&old)?.id, item.kind);
+        }
+        if let Some(new) = draft.now(*family, key)? {
+            after.insert(format::decode::<Identity>(&new)?.id);
+        }
+    }
+
+    let mut changes = Vec::new();
+    for (id, kind) in before.into_iter().filter(|(id, _)| !after.contains(id)) {
+        if kind == ItemKind::Role {
+            changes.push((Subject::RoleSessions(id.clone()), true));
+        }
+        changes.push((Subject::Denial { scope: id, what: DENY_ALL.into() }, true));
     }
     Ok(changes)
 }

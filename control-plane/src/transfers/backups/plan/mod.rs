@@ -56,7 +56,12 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     };
     let point = latest(stored.points, at).ok_or_else(none)?;
     let copy = match &mut what {
-        Restored::Objects { .. } => None,
+        Restored::Objects { bucket, into, .. } => {
+            if let Some(known) = known.filter(|_| bucket != into) {
+                restrictions::pass_on_tag_changes(cx, id, &known.cell, bucket, into).await?;
+            }
+            None
+        }
         Restored::Account { to } | Restored::Drill { to } => {
             let last = archive.chain(id, &point).await?.summaries.pop().map(|(last, _)| last).ok_or_else(none)?;
             let named = to.clone().or(archive.target.drill_cell.clone().filter(|_| known.is_some()));

@@ -1,0 +1,138 @@
+"""A cell returns with changes of access, after the account or the directory has continued without them."""
+
+import pytest
+from support.disasters import recover_directory_on_hold, snapshot
+from support.errors import DENIED, outcome
+from support.fleet import one_cell, read, wait
+from support.identities import create_user, with_key
+from support.policies import allow, deny_if, policy
+from support.sessions import assume, client, role, tenant
+from support.unsent import fail_over_unnoticed
+
+pytestmark = pytest.mark.release
+
+
+def bring_back_first_cell(fleet):
+    """Its restrictions are applied before it becomes a standby."""
+    fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+
+@one_cell
+def test_unsent_tag_and_attribute_do_not_replace_later_ones(fleet, account):
+    sqs = account.client("sqs")
+    is_secret = {"StringEquals": {"aws:ResourceTag/class": "secret"}}
+    create_user(account, "sender", policy(allow(), deny_if("sqs:SendMessage", is_secret)))
+    url = sqs.create_queue(QueueName="jobs", tags={"class": "internal"})["QueueUrl"]
+    fleet.standby(account)
+
+    def configure(tag, permission):
+        attributes = {"RedriveAllowPolicy": f'{{"redrivePermission":"{permission}"}}'}
+        sqs.tag_queue(QueueUrl=url, Tags={"class": tag})
+        sqs.set_queue_attributes(QueueUrl=url, Attributes=attributes)
+        return attributes
+
+    fail_over_unnoticed(fleet, account, lambda: configure("public", "allowAll"))
+    attributes = configure("secret", "denyAll")
+
+    bring_back_first_cell(fleet)
+
+    assert sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"class": "secret"}
+    assert sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(attributes))["Attributes"] == attributes
+
+
+@one_cell
+def test_deleted_identities_lose_the_credentials_that_they_got_after_a_failover(fleet):
+    account = tenant(fleet, "data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    user = create_user(account, "leaver", policy(allow("iam:CreateAccessKey")))
+    arn = role(account, allow("s3:ListAllMyBuckets"))
+    principals = {"AWS": [arn, f"arn:aws:iam::{account.id}:user/leaver"]}
+    grant = allow("s3:GetObject", "arn:aws:s3:::data/*", Principal=principals)
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+    fleet.standby(account)
+
+    def delete_both():
+        name = arn.split("/")[1]
+        account.iam.delete_role_policy(RoleName=name, PolicyName="own")
+        account.iam.delete_role(RoleName=name)
+        account.iam.delete_user_policy(UserName="leaver", PolicyName="own")
+        account.iam.delete_access_key(UserName="leaver", AccessKeyId=user.key["access_key_id"])
+        account.iam.delete_user(UserName="leaver")
+
+    fail_over_unnoticed(fleet, account, delete_both)
+    key = user.client("iam").create_access_key(UserName="leaver")["AccessKey"]
+    callers = [with_key(account, key["AccessKeyId"], key["SecretAccessKey"]).s3, client(account, assume(account.sts, arn))]
+    wait("the new credentials", lambda: all(read(s3, "data", "k") == b"secret" for s3 in callers))
+
+    bring_back_first_cell(fleet)
+
+    wait("the revocations", lambda: all(read(s3, "data", "k") == DENIED for s3 in callers))
+
+
+@one_cell
+def test_replication_options_that_were_switched_off_stay_off(fleet, account):
+    s3 = account.s3
+    for bucket in ("data", "mirror"):
+        account.bucket(bucket, versions=True)
+    account.replicate("data", "mirror")
+    key = account.client("kms").create_key()["KeyMetadata"]["Arn"]
+
+    def configuration():
+        return s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
+
+    narrow = configuration()
+    narrow["Rules"][0]["DeleteMarkerReplication"] = {"Status": "Disabled"}
+    wide = configuration()
+    wide["Rules"][0]["SourceSelectionCriteria"] = {"SseKmsEncryptedObjects": {"Status": "Enabled"}}
+    wide["Rules"][0]["Destination"]["EncryptionConfiguration"] = {"ReplicaKmsKeyID": key}
+    s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=wide)
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=narrow))
+
+    bring_back_first_cell(fleet)
+
+    assert configuration() == narrow
+
+
+@one_cell
+def test_deletion_that_only_the_old_cell_knows_suspends_the_account(fleet, account):
+    fleet.standby(account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.run("account", "delete", account.id, "--purge", "--yes")
+    fleet.nodes("kill", "c1")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    bring_back_first_cell(fleet)
+
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+    wait("the suspension", lambda: outcome(account.s3.list_buckets) == DENIED)
+    fleet.run("account", "resume", account.id)
+    wait("the resumption", account.s3.list_buckets)
+
+
+def test_revocation_is_repeated_although_an_older_directory_already_shows_it(fleet):
+    fleet.run("cell", "close", "c2")
+    first, second = fleet.account("first"), fleet.account("second")
+    key = second.key["access_key_id"]
+    revocations = [("account", "suspend", first.id), ("key", "disable", second.id, key)]
+    for command in revocations:
+        fleet.run(*command)
+    older = snapshot(fleet)
+    fleet.run("account", "resume", first.id)
+    fleet.run("key", "enable", second.id, key)
+    fleet.nodes("kill", "c1")
+    recover_directory_on_hold(fleet, older)
+
+    for command in revocations:
+        assert "the change is recorded" in fleet.fails(*command)
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait("the revocations", lambda: all(outcome(one.s3.list_buckets) == DENIED for one in (first, second)))
+    assert fleet.json("account", "show", first.id)["state"] == "suspended"
