@@ -53,7 +53,10 @@ pub(super) async fn compare(
     let at = time(last.at);
     let warning = format!("the backup of {at} {finding} than the copy in cell {to}");
     if is_forced {
-        return Ok(Some(format!("{warning}; see `bulkhead backup restore {account} --at {at} --bucket NAME`")));
+        // A restore into the same bucket would replace the objects that are written after the failover.
+        return Ok(Some(format!(
+            "{warning}; see `bulkhead backup restore {account} --at {at} --bucket NAME --into OTHER`"
+        )));
     }
     let discard = match standby {
         Some(_) => format!("standby remove {account} {to}"),
