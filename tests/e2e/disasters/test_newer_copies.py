@@ -13,7 +13,7 @@ from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, wait
 from support.identities import create_user
 from support.policies import allow, policy
-from support.unsent import merge
+from support.unsent import fail_over, merge
 
 pytestmark = pytest.mark.release
 LATE = {"late": b"locked"}
@@ -30,11 +30,6 @@ def add_standbys(fleet, account):
 def write_late(fleet, account, cell):
     account.s3.put_object(Bucket="data", Key="late", Body=LATE["late"], **compliance())
     wait(f"the object in {cell}", lambda: fleet.objects(cell) == 1)
-
-
-def fail_over(fleet, account, cell):
-    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", cell, "--force", "--yes"))
-    wait(f"{cell} to serve", account.s3.list_buckets)
 
 
 def lose_write_that_c4_has(fleet, account):

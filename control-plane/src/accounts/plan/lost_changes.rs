@@ -78,6 +78,29 @@ pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> 
     Ok(compare(&known, &held, cell, None, read_to).is_some())
 }
 
+/// The time of the loss whose changes a copy may have. The copy began at `began`, and is about to serve its account.
+pub async fn ahead_since(cx: &Context, copy: &Link, began: Epoch) -> Result<Option<Timestamp>, Failure> {
+    let Link { account, cell, .. } = copy;
+    let view = cx.directory.view().await.map_err(transient)?;
+    let known = read::restrictions(&view, Some(*account)).map_err(transient)?;
+    let failovers = read::moves::failovers(&view, *account).map_err(transient)?;
+    drop(view);
+
+    // A deposed cell has no position in a feed. Its copy is dismissed once the unsent writes are saved.
+    let deposed_at = failovers
+        .into_iter()
+        .find_map(|(from, record)| (from == *cell && record.epoch >= began).then_some(record.at))
+        .filter(|at| known.get(&dismissal(cell)).is_none_or(|entry| entry.imposed < *at));
+    if deposed_at.is_some() {
+        return Ok(deposed_at);
+    }
+
+    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
+    let follows = cx.cells.source_of_copy(cell, *account).await.map_err(transient)?;
+    let read_to = copy.status().await?.read_to;
+    Ok(compare(&known, &held, cell, follows.as_ref(), read_to).and_then(|suspicion| suspicion.lost_at))
+}
+
 /// Whether the account has a copy in `cell` that may have changes which the account has lost.
 pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, error::Failure> {
     let view = cx.directory.local_view();
@@ -116,6 +139,14 @@ pub async fn dismiss_if_reported(cx: &Context, account: AccountId, cell: &CellId
         dismiss(cx, account, cell, cx.env.clock.wall()).await?;
     }
     Ok(())
+}
+
+/// The source and the time of each recorded loss, including those whose changes were saved later.
+pub fn losses(restrictions: &Restrictions) -> impl Iterator<Item = (Option<&CellId>, Timestamp)> {
+    restrictions.entries().filter_map(|(subject, entry)| match subject {
+        Subject::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed)),
+        _ => None,
+    })
 }
 
 /// A loss that no position in the cell lies beyond.
@@ -218,14 +249,19 @@ fn compare(
     let is_detached = dismissed_until > held.get(&dismissal(cell)).map(|entry| entry.imposed);
     let open = known.newer_than(held).filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
 
+    let unseen = known.clone().filter(|subject, entry| held.get(subject).is_none_or(|own| own.imposed < entry.imposed));
+    let first_missed = losses(&unseen).map(|(_, at)| at).min();
+
     let suspicions = open.entries().filter_map(|(subject, entry)| {
+        // The copy had stopped following the account before this loss, so its position belongs to an earlier feed.
+        let is_later = first_missed.is_some_and(|at| at < entry.imposed);
         let needs_scan = match subject {
             Subject::LostChanges { cell: Some(source), position }
-                if follows.is_none_or(|cell| cell == source) && read_to > Some(*position) =>
+                if follows.map_or(!is_later, |cell| cell == source) && read_to > Some(*position) =>
             {
                 false
             }
-            Subject::LostChanges { cell: source, .. } if source.is_none() || is_detached => true,
+            Subject::LostChanges { cell: source, .. } if source.is_none() || is_detached || is_later => true,
             // The record of a loss may be among the dropped entries.
             Subject::Forgotten if entry.imposed > held.latest() => true,
             _ => return None,
@@ -294,5 +330,20 @@ mod tests {
         assert_eq!(needs_scan(loss(Some("c3"), 4), None), None);
         assert_eq!(needs_scan(loss(None, 5), None), Some(true));
         assert_eq!(needs_scan(Subject::Forgotten, None), Some(true));
+    }
+
+    #[test]
+    fn copy_that_missed_a_saved_loss_is_scanned_after_the_next_one() {
+        let saved = Subject::LostChanges { cell: Some(cell("c1")), position: 4 };
+        let mut known = Restrictions::default();
+        known.impose(saved.clone(), Timestamp(10));
+        let held_since_first = known.clone();
+        known.lift(saved);
+        known.impose(Subject::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
+        let needs_scan =
+            |held: &Restrictions| compare(&known, held, &cell("c2"), None, Some(5)).map(|one| one.needs_scan);
+
+        assert_eq!(needs_scan(&held_since_first), None);
+        assert_eq!(needs_scan(&Restrictions::default()), Some(true));
     }
 }

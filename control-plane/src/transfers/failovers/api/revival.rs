@@ -129,7 +129,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     link.order(Order::Keep { epoch: began }, Terms::default()).await.map_err(failed)?;
     // A purge has left a tombstone for every bucket.
     if purged_at.is_none() {
-        let deleted = names::deleted(cx, held, began).await?;
+        let deleted = names::deleted(cx, link, held, began).await.map_err(failed)?;
         link.call::<Status>(&deleted).await.map_err(failed)?;
     }
     // The account may have moved on since this copy began.

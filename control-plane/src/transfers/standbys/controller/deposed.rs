@@ -75,6 +75,14 @@ pub(super) async fn depose(
         if is_on_hold {
             return Err(transient(ON_HOLD));
         }
+        // Only the account's cell may remember a later loss.
+        if let Some(home) = home {
+            restrictions::synchronize(&cx.directory, &cx.cells, old.account, &home.cell).await.map_err(transient)?;
+        }
+        let view = cx.directory.view().await.map_err(transient)?;
+        let known = LastFailover::read(&view, old.account, &old.cell, epoch).map_err(transient)?;
+        drop(view);
+
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
             let is_written_off = cx.cells.addresses(&old.cell).map_err(transient)?.is_none();
@@ -231,6 +239,9 @@ async fn list_unsent(cx: &Context, old: &Link, record: &FailoverRecord) -> Resul
     let (account, epoch, from) = (old.account, record.epoch, || old.cell.clone());
     let (mut next, mut count, mut page) = (record.position.clone().map(Bytes::from), 0, 0);
     let mut why = next.is_none().then(|| "the standby never served the account".to_owned());
+    if cx.cells.latest_recovery(&old.cell).await.map_err(transient)?.is_some_and(|recovery| recovery.at >= record.at) {
+        why = Some("the cell was recovered from an older index, which may lack its last changes".into());
+    }
     // The account is fenced, so its feed has an end.
     while let Some(position) = next.take() {
         let changes = match old.call(&Call::Unsent { position }).await {

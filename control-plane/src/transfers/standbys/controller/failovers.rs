@@ -77,7 +77,7 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
         }
         // A worker that still reaches the old cell must not import a deleted bucket or key after they are listed.
         let series = Series::begin(target, began).await?;
-        let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
+        let drop = names::deleted(cx, target, target.call(&Call::Holdings).await?, began).await?;
         series.check(target, &target.call::<Status>(&drop).await?)?;
         FailPoint::MoveStep.pass();
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);

@@ -4,6 +4,7 @@ pub mod activation;
 pub(crate) mod names;
 
 use crate::{
+    accounts::plan::lost_changes,
     context::Context,
     directory::{
         read,
@@ -21,7 +22,7 @@ use bulkhead_replica::{Reader, StoreError};
 /// The directory's information about the failover that removed an account from a cell.
 pub struct LastFailover {
     pub record: Option<FailoverRecord>,
-    /// Whether the account still has everything that the standby had. A later failover or a restore from a backup may have lost more.
+    /// Whether the account still has everything that the standby had. A later failover, restore or cell recovery may have lost more.
     pub has_all_sent: bool,
 }
 
@@ -32,8 +33,12 @@ impl LastFailover {
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
         let last = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
         let created = read::account(view, account)?.map(|known| known.created);
-        let is_continued =
-            |record: &FailoverRecord| last == Some(record.epoch) && created.is_some_and(|at| at <= record.at);
+        let restrictions = read::restrictions(view, Some(account))?;
+        let is_continued = |record: &FailoverRecord| {
+            let has_later_loss =
+                lost_changes::losses(&restrictions).any(|(source, at)| at >= record.at && source != Some(cell));
+            last == Some(record.epoch) && created.is_some_and(|at| at <= record.at) && !has_later_loss
+        };
         Ok(Self { has_all_sent: record.as_ref().is_some_and(is_continued), record })
     }
 
