@@ -81,6 +81,11 @@ impl Subject {
         matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })
     }
 
+    /// Whether the account must serve no requests while the entry is in force.
+    pub fn closes_account(&self) -> bool {
+        matches!(self, Self::Suspension | Self::Deletion)
+    }
+
     fn is_session(&self) -> bool {
         matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
     }

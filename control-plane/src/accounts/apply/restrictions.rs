@@ -45,8 +45,7 @@ fn restrict_account(
     let Some(before) = read::account(set.view, id)?.filter(|known| is_settled(known.state)) else { return Ok(()) };
     let mut account = Account { regions: restrictions.regions(before.regions.clone()), ..before.clone() };
     // A recovery also suspends accounts that may have been deleted, so a lifted entry resumes nothing here.
-    let is_closed = restrictions.imposed().any(|subject| matches!(subject, Subject::Suspension | Subject::Deletion));
-    if account.state == AccountState::Active && is_closed {
+    if account.state == AccountState::Active && restrictions.imposed().any(Subject::closes_account) {
         account.state = AccountState::Suspended;
         account.since = set.time();
     }

@@ -85,7 +85,8 @@ pub async fn pass_on_tag_changes(
     }
 
     if !entries.is_empty() {
-        cx.cells.merge_restrictions(home, account, &entries).await?;
+        import(&cx.directory, account, None, &entries).await?;
+        synchronize(&cx.directory, &cx.cells, account, home).await?;
     }
     Ok(())
 }
