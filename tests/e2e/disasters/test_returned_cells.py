@@ -18,7 +18,6 @@ from support.policies import allow, policy
 from support.unsent import merge
 
 
-@pytest.mark.release
 def test_written_off_cell_that_starts_again_serves_nothing_and_has_its_writes_saved(fleet):
     account, neighbour = accounts_in_two_cells(fleet)
     account.bucket("data")
