@@ -3,7 +3,7 @@
 import pytest
 from support.disasters import recover_directory_on_hold, snapshot
 from support.errors import DENIED, outcome
-from support.fleet import one_cell, read, wait
+from support.fleet import FAR, one_cell, read, wait
 from support.identities import create_user, with_key
 from support.policies import allow, deny_if, policy
 from support.sessions import assume, client, role, tenant
@@ -96,21 +96,22 @@ def test_replication_options_that_were_switched_off_stay_off(fleet, account):
 
 
 @one_cell
-def test_deletion_that_only_the_old_cell_knows_suspends_the_account(fleet, account):
+@pytest.mark.parametrize("when", ["later", "now"])
+def test_deletion_that_only_the_old_cell_knows_suspends_the_account(fleet, account, when):
     fleet.standby(account)
     fleet.caught_up()
     older = snapshot(fleet)
     fleet.nodes("kill", "c3")
-    fleet.run("account", "delete", account.id, "--purge", "--yes")
+    fleet.run("account", "delete", account.id, "--purge", "--yes", *(["--now"] if when == "now" else []))
     fleet.nodes("kill", "c1")
     fleet.control_plane("stop")
     fleet.nodes("start", "c3")
     recover_directory_on_hold(fleet, older)
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
 
-    bring_back_first_cell(fleet)
+    fleet.nodes("start", "c1")
 
-    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+    wait("the directory", lambda: fleet.json("account", "show", account.id)["state"] == "suspended")
     wait("the suspension", lambda: outcome(account.s3.list_buckets) == DENIED)
     fleet.run("account", "resume", account.id)
     wait("the resumption", account.s3.list_buckets)
@@ -136,3 +137,35 @@ def test_revocation_is_repeated_although_an_older_directory_already_shows_it(fle
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
     wait("the revocations", lambda: all(outcome(one.s3.list_buckets) == DENIED for one in (first, second)))
     assert fleet.json("account", "show", first.id)["state"] == "suspended"
+
+
+@one_cell
+def test_regions_that_are_set_on_hold_forbid_one_that_only_an_unreachable_cell_knows(fleet, account):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    older = snapshot(fleet)
+    fleet.run("account", "regions", account.id, "us-east-1", FAR)
+    fleet.nodes("kill", "c1")
+    recover_directory_on_hold(fleet, older)
+
+    fleet.run("account", "regions", account.id, "us-east-1")
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    assert "not an allowed region" in fleet.fails("account", "standby", "add", account.id, "--in", FAR)
+
+
+@one_cell
+def test_replication_rule_that_got_another_role_is_disabled(fleet, account):
+    s3 = account.s3
+    for bucket in ("data", "mirror"):
+        account.bucket(bucket, versions=True)
+    account.replicate("data", "mirror")
+    changed = s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
+    changed["Role"] = f"arn:aws:iam::{account.id}:role/other"
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=changed))
+
+    bring_back_first_cell(fleet)
+
+    [rule] = s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]["Rules"]
+    assert rule["Status"] == "Disabled"

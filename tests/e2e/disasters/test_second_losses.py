@@ -35,12 +35,16 @@ def recover_from_third_node(fleet, cell):
 
 
 @one_cell
-def test_bucket_that_was_deleted_as_empty_returns_with_its_unsent_version(fleet, account):
+@pytest.mark.parametrize("directory", ["current", "older"])
+def test_bucket_that_was_deleted_as_empty_returns_with_its_unsent_version(fleet, account, directory):
     account.bucket("data", lock=True)
     fleet.standby(account)
+    older = snapshot(fleet)
     fail_over_without(fleet, account, lambda: write_locked(account))
     account.s3.delete_bucket(Bucket="data")
     wait("the directory", lambda: fleet.json("account", "show", account.id)["buckets"] == 0)
+    if directory == "older":
+        recover_directory_on_hold(fleet, older)
     fleet.nodes("kill", "c3")
     fleet.nodes("start", "c1")
 

@@ -25,10 +25,14 @@ const DENY: &str = r#"{"Action":"s3:GetObject","Effect":"Deny","Resource":"*"}"#
 type Statements = &'static [&'static str];
 
 fn set_statements(world: &mut World, statements: &[&str]) {
+    set_statements_of(world, "app", statements);
+}
+
+fn set_statements_of(world: &mut World, name: &str, statements: &[&str]) {
     let document = format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
     let user = Identity {
-        name: "app".into(),
-        id: "AIDA1".into(),
+        name: name.into(),
+        id: format!("AIDA{name}"),
         path: "/".into(),
         created: Timestamp(1),
         tags: Vec::new(),
@@ -37,7 +41,7 @@ fn set_statements(world: &mut World, statements: &[&str]) {
         groups: Vec::new(),
         role: None,
     };
-    let changes = vec![IdentityChange::Identity { kind: User, name: "app".into(), identity: Some(user) }];
+    let changes = vec![IdentityChange::Identity { kind: User, name: name.into(), identity: Some(user) }];
     let revision = world.view().identities_revision(account(1)).expect("memory");
     world.must(Command::ChangeIdentities { account: account(1), revision, changes });
 }
@@ -143,6 +147,21 @@ fn rewind_restores_withdrawn_access_only_on_request() {
     }
     assert_eq!(record(&world).imposed().count(), 0);
     assert_eq!(restrictions::withdrawn(&world.store, account(1)).expect("memory"), []);
+}
+
+#[test]
+fn restoring_access_leaves_a_withdrawal_that_was_confirmed_after_an_earlier_rewind() {
+    let mut world = logged(World::new());
+    for (name, restores_access) in [("app", false), ("other", true)] {
+        set_statements_of(&mut world, name, &[GET, PUT]);
+        let before = moment(&mut world);
+        set_statements_of(&mut world, name, &[GET]);
+        go_back(&mut world, whole(before));
+
+        world.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+    }
+
+    assert_eq!(statements(&world), [GET]);
 }
 
 #[test]

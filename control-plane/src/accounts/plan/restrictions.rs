@@ -33,6 +33,18 @@ pub async fn import(
     Ok(merged)
 }
 
+/// Records restrictions that follow from no change of the directory's records.
+pub async fn impose(
+    directory: &Directory,
+    account: AccountId,
+    subjects: Vec<Subject>,
+    now: Timestamp,
+) -> Result<(), DirectoryError> {
+    let mut entries = Restrictions::default();
+    subjects.into_iter().for_each(|subject| entries.impose(subject, now));
+    import(directory, account, None, &entries).await.map(drop)
+}
+
 /// Gives the directory and the account's own cell the entries that only the other has.
 pub async fn synchronize(
     directory: &Directory,

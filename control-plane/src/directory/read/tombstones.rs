@@ -17,11 +17,6 @@ pub fn of(view: &dyn Reader, account: AccountId, what: &Deleted) -> Result<Optio
     Ok(stored(view, account, what)?.map(|stored| stored.tombstone))
 }
 
-/// When the directory recorded that tombstone.
-pub fn recorded_at(view: &dyn Reader, account: AccountId, what: &Deleted) -> Result<Option<Timestamp>, StoreError> {
-    Ok(stored(view, account, what)?.map(|stored| stored.at))
-}
-
 fn stored(view: &dyn Reader, account: AccountId, what: &Deleted) -> Result<Option<StoredTombstone>, StoreError> {
     get(view, keys::META, &keys::tombstone(&what.path(account)))
 }

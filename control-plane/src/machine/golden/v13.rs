@@ -33,5 +33,9 @@ fn version_13_has_the_bytes_it_was_released_with() {
     losses.impose(Subject::LostReplicas(Timestamp(2)), Timestamp(3));
     losses.impose(Subject::LostChanges { cell: Some(cell()), position: 5 }, Timestamp(3));
     lines.add("Losses", &StoredRestrictions(losses));
+
+    let mut deletion = Restrictions::default();
+    deletion.impose(Subject::Deletion, Timestamp(3));
+    lines.add("Deletion", &StoredRestrictions(deletion));
     lines.assert_pinned(include_str!("v13.txt"));
 }

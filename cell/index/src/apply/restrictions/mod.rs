@@ -193,16 +193,31 @@ fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restric
 }
 
 fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) -> Result<(), StoreError> {
+    let mut is_first = true;
     for ItemRow { account, item, family, key } in rows {
         let original = draft.now(*family, key)?;
         let restricted = filter.apply(draft, *account, item, original.clone())?;
         if restricted != original {
+            if std::mem::take(&mut is_first) {
+                finalize_confirmed(draft, *account)?;
+            }
             draft.put_or_delete(*family, key, restricted);
             draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
             if !item.is_webhook() {
                 draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
             }
             identities::next_revision(draft, *account)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the withdrawals final that an operator has confirmed, so that undoing later ones does not undo them too.
+fn finalize_confirmed(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
+    for Withdrawn { item, .. } in restrictions::withdrawn(draft.view(), account)? {
+        // A withdrawn webhook is never paused. It has no effect without its subscription.
+        if !item.is_webhook() && draft.get(&keys::restrictions::paused(account, &item))?.is_none() {
+            draft.delete(keys::restrictions::withdrawn(account, &item));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ mod written_off;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
-    accounts::plan::{deliver::deliver, lost_changes},
+    accounts::plan::{deliver::deliver, lost_changes, restrictions},
     context::Context,
     directory::{
         command::Refusal,
@@ -33,7 +33,7 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, restrictions::Subject};
 use bulkhead_moves::call::{self, Lag};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
@@ -104,7 +104,15 @@ async fn set_regions(
             return Err(Failure::conflict(why));
         }
     }
+    let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
+
+    // An unreachable cell may know of further regions that were allowed after the directory's snapshot.
+    if is_on_hold {
+        let all = cells.iter().map(|(_, cell)| cell.region(cx.provisioner.region()).to_owned()).chain(target);
+        let forbidden = all.filter(|region| !wanted.regions.contains(region)).map(Subject::Region).collect();
+        restrictions::impose(&cx.directory, account, forbidden, cx.env.clock.wall()).await?;
+    }
     propose(&cx, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
     // The directory enforces the regions, and the cell only keeps a copy.
     if let Err(error) = deliver(&cx.directory, &cx.cells, account, None).await {

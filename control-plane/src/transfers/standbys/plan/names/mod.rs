@@ -23,7 +23,6 @@ use crate::{
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
     api::cell::{ClaimSettled, SettleClaim},
-    tombstone::Deleted,
 };
 use bulkhead_moves::{
     Link,
@@ -33,25 +32,19 @@ use bulkhead_replica::{Reader, StoreError};
 use futures::FutureExt as _;
 
 /// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
-pub(crate) async fn deleted(cx: &Context, copy: &Link, held: Holdings, began: Epoch) -> Result<Call, Failure> {
-    let ahead_since = lost_changes::ahead_since(cx, copy, began).boxed().await?;
-    let call = async { Ok::<_, DirectoryError>(drop_call(&cx.directory.view().await?, held, began, ahead_since)?) };
+pub(crate) async fn deleted(cx: &Context, copy: &Link, mut held: Holdings, began: Epoch) -> Result<Call, Failure> {
+    // A bucket may have been empty at its deletion only because the account had lost the objects that this copy has.
+    if lost_changes::has_lost_writes(cx, copy, began).boxed().await? {
+        held.buckets.clear();
+    }
+    let call = async { Ok::<_, DirectoryError>(drop_call(&cx.directory.view().await?, held, began)?) };
     call.await.map_err(|error| Failure::Transient(error.to_string()))
 }
 
-fn drop_call(
-    view: &dyn Reader,
-    held: Holdings,
-    began: Epoch,
-    ahead_since: Option<Timestamp>,
-) -> Result<Call, StoreError> {
+fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
     let (account, mut buckets, mut keys) = (held.account.account, Vec::new(), Vec::new());
     for (name, claim) in held.buckets {
-        // The bucket may have been empty only because the account had lost the objects that this copy has.
-        let deleted_at = read::tombstones::recorded_at(view, account, &Deleted::Bucket { name: name.clone(), claim })?;
-        let may_have_lost_objects = ahead_since.is_some() && deleted_at >= ahead_since;
-
-        if !may_have_lost_objects && read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
+        if read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
             buckets.push(name);
         }
     }

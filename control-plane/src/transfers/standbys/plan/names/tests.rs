@@ -33,7 +33,7 @@ const BUCKETS: [(&str, u64); 4] = [("created-again", 6), ("deleted", 5), ("of-an
 
 #[test]
 fn only_what_has_a_tombstone_is_dropped_from_the_standby() {
-    let dropped = |began| drop_call(&fleet().store, standby(&BUCKETS), Epoch(began), None).expect("readable");
+    let dropped = |began| drop_call(&fleet().store, standby(&BUCKETS), Epoch(began)).expect("readable");
     assert_eq!(dropped(1), Call::Drop { buckets: vec!["deleted".into()], keys: vec![key(8)] });
     assert_eq!(dropped(2), Call::Drop { buckets: Vec::new(), keys: vec![key(8)] }, "restored from a backup since");
 }

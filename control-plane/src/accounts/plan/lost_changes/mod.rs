@@ -3,6 +3,10 @@
 //! Each loss is recorded among the account's restrictions. A copy is compared by its position if the loss names a
 //! feed, and otherwise by its versions and messages.
 
+mod positions;
+
+pub use positions::{Suspicion, losses};
+
 use crate::{
     accounts::plan::restrictions,
     cell_client::CellError,
@@ -25,14 +29,7 @@ use bulkhead_moves::{
     rescue::{Rescue, Search},
 };
 use bulkhead_replica::{Reader, StoreError};
-
-/// A loss whose changes a copy may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Suspicion {
-    /// The positions cannot be compared.
-    needs_scan: bool,
-    pub lost_at: Option<Timestamp>,
-}
+use positions::{compare, dismissal};
 
 /// Fails with the reason for keeping a copy that may have the only instance of some writes.
 pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure> {
@@ -66,10 +63,7 @@ pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> 
         return Ok(true);
     }
 
-    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
-    let follows = cx.cells.source_of_copy(cell, *account).await.map_err(transient)?;
-    let read_to = copy.status().await?.read_to;
-
+    let CopyHistory { held, follows, read_to } = read_history(cx, copy).await?;
     let view = cx.directory.view().await.map_err(transient)?;
     let mut known = read::restrictions(&view, Some(*account)).map_err(transient)?;
     if let Some(source) = &follows {
@@ -78,27 +72,38 @@ pub async fn has_lost_locks(cx: &Context, copy: &Link) -> Result<bool, Failure> 
     Ok(compare(&known, &held, cell, None, read_to).is_some())
 }
 
-/// The time of the loss whose changes a copy may have. The copy began at `began`, and is about to serve its account.
-pub async fn ahead_since(cx: &Context, copy: &Link, began: Epoch) -> Result<Option<Timestamp>, Failure> {
+/// Whether a copy may have writes that its account has lost. The copy began at `began`, and is about to serve.
+pub async fn has_lost_writes(cx: &Context, copy: &Link, began: Epoch) -> Result<bool, Failure> {
     let Link { account, cell, .. } = copy;
+    let CopyHistory { held, follows, read_to } = read_history(cx, copy).await?;
+
     let view = cx.directory.view().await.map_err(transient)?;
     let known = read::restrictions(&view, Some(*account)).map_err(transient)?;
+    // Before format 13, only the directory's record of a failover tells of a loss.
     let failovers = read::moves::failovers(&view, *account).map_err(transient)?;
-    drop(view);
+    let deposals = failovers.iter().filter(|(from, record)| from == cell && record.epoch >= began);
 
-    // A deposed cell has no position in a feed. Its copy is dismissed once the unsent writes are saved.
-    let deposed_at = failovers
-        .into_iter()
-        .find_map(|(from, record)| (from == *cell && record.epoch >= began).then_some(record.at))
-        .filter(|at| known.get(&dismissal(cell)).is_none_or(|entry| entry.imposed < *at));
-    if deposed_at.is_some() {
-        return Ok(deposed_at);
-    }
+    // A deposed cell follows no feed, so its position says nothing. It is dismissed once its writes are saved.
+    let unsaved = known.clone().filter(|_, entry| !entry.is_lifted);
+    let last_loss = losses(&unsaved).map(|(_, at)| at).chain(deposals.map(|(_, record)| record.at)).max();
+    let may_be_deposed = follows.is_none() && last_loss > known.get(&dismissal(cell)).map(|entry| entry.imposed);
 
-    let held = cx.cells.restrictions(cell, *account).await.map_err(transient)?;
-    let follows = cx.cells.source_of_copy(cell, *account).await.map_err(transient)?;
-    let read_to = copy.status().await?.read_to;
-    Ok(compare(&known, &held, cell, follows.as_ref(), read_to).and_then(|suspicion| suspicion.lost_at))
+    Ok(may_be_deposed || compare(&known, &held, cell, follows.as_ref(), read_to).is_some())
+}
+
+/// What a copy knows about its own past.
+struct CopyHistory {
+    held: Restrictions,
+    follows: Option<CellId>,
+    read_to: Option<u64>,
+}
+
+async fn read_history(cx: &Context, copy: &Link) -> Result<CopyHistory, Failure> {
+    Ok(CopyHistory {
+        held: cx.cells.restrictions(&copy.cell, copy.account).await.map_err(transient)?,
+        follows: cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient)?,
+        read_to: copy.status().await?.read_to,
+    })
 }
 
 /// Whether the account has a copy in `cell` that may have changes which the account has lost.
@@ -139,19 +144,6 @@ pub async fn dismiss_if_reported(cx: &Context, account: AccountId, cell: &CellId
         dismiss(cx, account, cell, cx.env.clock.wall()).await?;
     }
     Ok(())
-}
-
-/// The source and the time of each recorded loss, including those whose changes were saved later.
-pub fn losses(restrictions: &Restrictions) -> impl Iterator<Item = (Option<&CellId>, Timestamp)> {
-    restrictions.entries().filter_map(|(subject, entry)| match subject {
-        Subject::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed)),
-        _ => None,
-    })
-}
-
-/// A loss that no position in the cell lies beyond.
-fn dismissal(cell: &CellId) -> Subject {
-    Subject::LostChanges { cell: Some(cell.clone()), position: u64::MAX }
 }
 
 /// Compares a copy with the account's losses, without reading its contents.
@@ -236,41 +228,6 @@ async fn read_restrictions(cx: &Context, copy: &Link, home: &Link) -> Result<(Re
     Ok((held, known))
 }
 
-/// A copy that holds the record of a loss has followed the account since, so only the other losses count.
-fn compare(
-    known: &Restrictions,
-    held: &Restrictions,
-    cell: &CellId,
-    follows: Option<&CellId>,
-    read_to: Option<u64>,
-) -> Option<Suspicion> {
-    let dismissed_until = known.get(&dismissal(cell)).map(|entry| entry.imposed);
-    // A copy that has not followed the account since its writes were saved has no position that says so.
-    let is_detached = dismissed_until > held.get(&dismissal(cell)).map(|entry| entry.imposed);
-    let open = known.newer_than(held).filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
-
-    let unseen = known.clone().filter(|subject, entry| held.get(subject).is_none_or(|own| own.imposed < entry.imposed));
-    let first_missed = losses(&unseen).map(|(_, at)| at).min();
-
-    let suspicions = open.entries().filter_map(|(subject, entry)| {
-        // The copy had stopped following the account before this loss, so its position belongs to an earlier feed.
-        let is_later = first_missed.is_some_and(|at| at < entry.imposed);
-        let needs_scan = match subject {
-            Subject::LostChanges { cell: Some(source), position }
-                if follows.map_or(!is_later, |cell| cell == source) && read_to > Some(*position) =>
-            {
-                false
-            }
-            Subject::LostChanges { cell: source, .. } if source.is_none() || is_detached || is_later => true,
-            // The record of a loss may be among the dropped entries.
-            Subject::Forgotten if entry.imposed > held.latest() => true,
-            _ => return None,
-        };
-        Some(Suspicion { needs_scan, lost_at: Some(entry.imposed) })
-    });
-    suspicions.min()
-}
-
 /// Whether the cell that a copy was following has lost the account, and its unsent writes were not saved.
 fn is_source_missing(
     view: &dyn Reader,
@@ -298,52 +255,4 @@ fn is_source_missing(
 
 fn transient(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn cell(name: &str) -> CellId {
-        name.parse().expect("a cell's name")
-    }
-
-    /// For a copy in c2 that has read the feed of c1 up to position 5.
-    fn needs_scan(subject: Subject, dismissed_until: Option<u64>) -> Option<bool> {
-        let mut known = Restrictions::default();
-        if let Some(until) = dismissed_until {
-            known.impose(dismissal(&cell("c2")), Timestamp(until));
-        }
-        known.impose(subject, Timestamp(10));
-
-        compare(&known, &Restrictions::default(), &cell("c2"), Some(&cell("c1")), Some(5)).map(|one| one.needs_scan)
-    }
-
-    #[test]
-    fn copy_is_compared_by_position_only_within_one_feed() {
-        let loss = |source: Option<&str>, position| Subject::LostChanges { cell: source.map(cell), position };
-
-        assert_eq!(needs_scan(loss(Some("c1"), 4), None), Some(false));
-        assert_eq!(needs_scan(loss(Some("c1"), 4), Some(10)), None);
-        assert_eq!(needs_scan(loss(Some("c3"), 4), Some(8)), Some(true));
-        assert_eq!(needs_scan(loss(Some("c1"), 5), None), None);
-        assert_eq!(needs_scan(loss(Some("c3"), 4), None), None);
-        assert_eq!(needs_scan(loss(None, 5), None), Some(true));
-        assert_eq!(needs_scan(Subject::Forgotten, None), Some(true));
-    }
-
-    #[test]
-    fn copy_that_missed_a_saved_loss_is_scanned_after_the_next_one() {
-        let saved = Subject::LostChanges { cell: Some(cell("c1")), position: 4 };
-        let mut known = Restrictions::default();
-        known.impose(saved.clone(), Timestamp(10));
-        let held_since_first = known.clone();
-        known.lift(saved);
-        known.impose(Subject::LostChanges { cell: Some(cell("c3")), position: 40 }, Timestamp(20));
-        let needs_scan =
-            |held: &Restrictions| compare(&known, held, &cell("c2"), None, Some(5)).map(|one| one.needs_scan);
-
-        assert_eq!(needs_scan(&held_since_first), None);
-        assert_eq!(needs_scan(&Restrictions::default()), Some(true));
-    }
 }
