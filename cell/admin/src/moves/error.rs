@@ -16,7 +16,8 @@ pub enum MoveError {
     )]
     OlderFormat(u8),
     #[error(
-        "the copy is too far behind the change feed: the account changes faster than it can be copied, or copying stopped for a day"
+        "the copy is too far behind the change feed: the account changes faster than it can be copied, copying \
+         stopped for a day, or a cell was recovered from an older index"
     )]
     Behind,
     #[error("the clock is {0} ms behind the source cell's clock; synchronise the clocks with NTP")]

@@ -81,8 +81,13 @@ pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
 
 fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreError> {
     let Some(bucket) = view.bucket_state(BucketId(queue.bucket))? else { return Ok(false) };
-    let is_paused = restrictions::is_paused(view.reader(), queue.account, ItemKind::Replication, &bucket.name)?;
-    Ok(!is_paused && gate.may_act(view.reader(), queue.account)?)
+    // Outdated tags and ACLs would grant access in the destination.
+    for kind in [ItemKind::Replication, ItemKind::ObjectTags, ItemKind::ObjectAcls] {
+        if restrictions::is_paused(view.reader(), queue.account, kind, &bucket.name)? {
+            return Ok(false);
+        }
+    }
+    gate.may_act(view.reader(), queue.account)
 }
 
 fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {

@@ -118,7 +118,10 @@ impl Moves {
         let KeyKind::Named(named) = &encryption.kind else { return Ok(None) };
         let (id, account_key) = (named.key, self.cell.keyring.open(account, &stored).await?);
         if for_backup(view, &account_key, &encryption.kind)?.is_none() {
-            return Ok(Some(format!("its KMS key {id} has been destroyed")));
+            return Ok(Some(format!(
+                "its KMS key {id} has been destroyed, or was lost in a recovery; if it was lost, restore the whole \
+                 account in another fleet"
+            )));
         }
         let is_enabled = view.named_key(account, id)?.is_none_or(|key| key.state == KeyState::Enabled);
         Ok((replaces && !is_enabled)

@@ -55,7 +55,8 @@ fn follow(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision {
         }
         None => {
             draft.cell.feeds += 1;
-            Feed { first: 1, next: 1, bytes: 0, followers: Vec::new() }
+            let first = first_position(draft);
+            Feed { first, next: first, bytes: 0, followers: Vec::new() }
         }
     };
     feed.followers.retain(|known| known.name != name);
@@ -65,6 +66,11 @@ fn follow(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision {
     feed.followers.push(Follower { name, next: feed.next, seen: draft.time() });
     draft.put(row, &feed);
     Ok(Done::Following { next: feed.next })
+}
+
+/// A new feed begins at the time in microseconds, so that a position in an earlier feed is never taken for one in it.
+fn first_position(draft: &Draft<'_>) -> u64 {
+    if draft.cell_format < format::V15 { 1 } else { draft.time().0.saturating_mul(1000).max(1) }
 }
 
 /// Adds a follower, unless it is there: that one keeps its position.

@@ -94,15 +94,7 @@ fn restored(
     if written >= Some(began) {
         return Ok(());
     }
-    if current.is_none_or(|current| current.marks.tags != object.marks.tags) {
-        restrictions::objects::restrict_revived(
-            draft,
-            state.owner,
-            &state.name,
-            &[ItemKind::ObjectTags],
-            object.modified,
-        )?;
-    }
+    restrictions::objects::restrict_revived(draft, state.owner, &state.name, &[ItemKind::ObjectTags], object.modified)?;
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
         writer.put(at.key, &Condition::default(), object, content).map(drop)

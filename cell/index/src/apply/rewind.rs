@@ -20,7 +20,6 @@ use crate::{
     past::{Past, PastBucket},
     record::{Bucket, BucketId, Object},
     residence::MoveCommand,
-    restrictions::ItemKind,
     rewind::{self, Counts, Page, Position, Rewind, RewindCommand, Target, Work},
     version::{Marks, Versioning},
 };
@@ -315,13 +314,7 @@ impl Rewinder<'_, '_> {
             if self.needs_destroyed_key(then.as_ref())? {
                 self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
             } else {
-                match (&then, &now) {
-                    (Some(then), Some(now)) => {
-                        revived.extend(restrictions::objects::differences(&then.marks, &now.marks))
-                    }
-                    (Some(_), None) => revived.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags]),
-                    (None, _) => {}
-                }
+                revived.extend(then.iter().flat_map(|then| restrictions::objects::possible_losses(&then.marks)));
                 changes.push((key, then));
             }
         }

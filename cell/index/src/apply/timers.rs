@@ -20,9 +20,14 @@ use std::{collections::BTreeSet, time::Duration};
 /// Pauses or restarts all timers of an account that may lack its last changes.
 pub(super) fn hold_all(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {
     queues::restart_retention(draft, account)?;
-    pause_rules(draft, account)?;
-    pause_key_deletions(draft, account)?;
+    pause_all(draft, account)?;
     restart_key_deletions(draft, account, day_ms)
+}
+
+/// Pauses the lifecycle rules and the key deletions of an account.
+pub(super) fn pause_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    pause_rules(draft, account)?;
+    pause_key_deletions(draft, account)
 }
 
 fn pause_key_deletions(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {

@@ -58,7 +58,8 @@ fn format_15_has_the_bytes_it_was_released_with() {
 fn add_restrictions(lines: &mut Lines, account: AccountId) {
     let entry = Entry { imposed: Timestamp(3), is_lifted: true };
     let item = Item::new(ItemKind::Lifecycle, "a");
-    lines.add("Restriction", &StoredRestriction(Subject::Grant { scope: "a".into(), what: "b".into() }, entry));
+    let subject = Subject::Grant { scope: "a".into(), what: "b".into() };
+    lines.add("Restriction", &StoredRestriction { subject, entry, applied: Timestamp(4) });
     lines.add("Paused", &Paused(item.clone()));
     lines.add("Withdrawn", &Withdrawn { item, original: Some("b".into()) });
 

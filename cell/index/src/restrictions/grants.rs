@@ -115,13 +115,13 @@ impl Filter {
             ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
                 self.tags(&scope("topic"), &mut topic.tags);
                 self.policy_attribute(&scope("topic"), &mut topic.attributes);
-                topic.subscriptions.retain(|one| self.is_current(&scope("topic"), format!("subscription {}", one.id)));
+                topic.subscriptions.retain(|one| self.keeps(&scope("topic"), format!("subscription {}", one.id)));
             })?,
             ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
             ItemKind::Replication => edit(&stored, |replication| self.replication(&scope("bucket"), replication))?,
             ItemKind::Notifications => edit(&stored, |Notifications(rules): &mut Notifications| {
                 rules.retain(|rule| {
-                    self.is_current(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
+                    self.keeps(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
                 });
             })?,
             ItemKind::BucketTags => {
@@ -146,7 +146,7 @@ impl Filter {
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
-        identity.groups.retain(|name| self.keeps(&id, format!("group {name}")));
+        identity.groups = self.memberships(rows, account, &id, identity.groups)?;
         identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
         identity.policies.retain(|policy| !policy.document.is_empty());
         if let Some(role) = &mut identity.role {
@@ -169,6 +169,26 @@ impl Filter {
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
         Ok(identity)
+    }
+
+    /// Groups are known by their ids, because they can be renamed. A rewind may bring a member back before its group,
+    /// and only then the name decides.
+    fn memberships(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        member: &str,
+        groups: Vec<String>,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut kept = Vec::new();
+        for name in groups {
+            let is_name_kept = self.keeps(member, format!("group {name}"));
+            let group = rows.row(&keys::identities::identity(account, IdentityKind::Group, &name))?;
+            if group.map_or(is_name_kept, |group| self.keeps(member, format!("group id {}", group.id))) {
+                kept.push(name);
+            }
+        }
+        Ok(kept)
     }
 
     /// A new name or tag can grant access as well as deny it, so it is not taken over. The identity is instead denied
@@ -364,7 +384,7 @@ fn denials_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Resu
     Ok(denials)
 }
 
-fn digest(rule: &impl Serialize) -> String {
+pub(super) fn digest(rule: &impl Serialize) -> String {
     format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append(rule, Vec::new())))
 }
 

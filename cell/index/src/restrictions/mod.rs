@@ -6,6 +6,7 @@
 pub(crate) mod attributes;
 pub(crate) mod grants;
 mod statements;
+pub(crate) mod texts;
 pub(crate) mod withdrawals;
 
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     record::BucketId,
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     api::cell::Activation,
     restrictions::{Entry, Restrictions, Subject},
 };
@@ -41,7 +42,12 @@ pub enum RestrictCommand {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredRestriction(pub Subject, pub Entry);
+pub struct StoredRestriction {
+    pub subject: Subject,
+    pub entry: Entry,
+    /// Since when the account's rows reflect the entry. That can be long after another cell has imposed it.
+    pub applied: Timestamp,
+}
 
 /// A row of an account's configuration, identified in the same way in every cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,12 +117,25 @@ pub struct Withdrawn {
 }
 
 pub fn of(view: &dyn Reader, account: AccountId) -> Result<Restrictions, StoreError> {
-    let stored = rows(view, &accounts::of_kind(AccountTag::Restriction, account), &[], usize::MAX)?;
-    Ok(Vec::from_iter(stored.into_iter().map(|(_, StoredRestriction(subject, entry))| (subject, entry))).into())
+    since(view, account, Timestamp::default())
+}
+
+/// The entries that the account's state at the time `past` may not reflect.
+pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<Restrictions, StoreError> {
+    let mut entries = Vec::new();
+    for (_, stored) in rows(view, &accounts::of_kind(AccountTag::Restriction, account), &[], usize::MAX)? {
+        let StoredRestriction { subject, entry, applied } = stored;
+        // This entry is rewritten whenever the record overflows, and has the time of the last entry that was dropped.
+        let at = if subject == Subject::Forgotten { entry.imposed } else { entry.imposed.max(applied) };
+        if at >= past {
+            entries.push((subject, entry));
+        }
+    }
+    Ok(entries.into())
 }
 
 pub fn entry(view: &dyn Reader, account: AccountId, subject: &Subject) -> Result<Option<Entry>, StoreError> {
-    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|StoredRestriction(_, entry)| entry))
+    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.entry))
 }
 
 pub fn paused(view: &dyn Reader, account: AccountId) -> Result<Vec<Item>, StoreError> {

@@ -80,12 +80,82 @@ pub fn overlaps(one: &Value, other: &Value) -> bool {
         })
 }
 
+/// The part of `statement` that `other` evidently allows too.
+pub fn intersection(statement: &Value, other: &Value) -> Option<Value> {
+    let mut common = with_condition_of(statement, other);
+    if !overlaps(&common, &with_condition_of(other, statement)) {
+        return None;
+    }
+    for (name, values) in common.as_object_mut()?.iter_mut().filter(|(name, _)| LISTS.contains(&name.as_str())) {
+        *values = common_values(values, &other[name.as_str()])?;
+    }
+    Some(common)
+}
+
+/// Gives a statement without a condition that of `other`.
+fn with_condition_of(statement: &Value, other: &Value) -> Value {
+    let mut narrowed = statement.clone();
+    if let Some((fields, condition)) = narrowed.as_object_mut().zip(other.get("Condition")) {
+        fields.entry("Condition").or_insert_with(|| condition.clone());
+    }
+    narrowed
+}
+
+/// The parts of `statement` whose actions, resources or principals do not occur in `other`.
+pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
+    let without = |name: &str| {
+        let rest = other_values(statement.get(name)?, other.get(name)?)?;
+        let mut part = statement.clone();
+        part[name] = rest;
+        Some(part)
+    };
+    LISTS.into_iter().filter_map(without).collect()
+}
+
+fn other_values(own: &Value, other: &Value) -> Option<Value> {
+    if let Value::Object(principals) = own {
+        let other = other.as_object()?;
+        let of_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
+            Some(other) => Some((kind.clone(), other_values(values, other)?)),
+            None => Some((kind.clone(), values.clone())),
+        };
+        let rest: Map<_, _> = principals.iter().filter_map(of_kind).collect();
+        return (!rest.is_empty()).then_some(Value::Object(rest));
+    }
+
+    let rest: Vec<_> = items(own).iter().filter(|value| !share_value(value, other)).cloned().collect();
+    (!rest.is_empty()).then_some(Value::Array(rest))
+}
+
+fn common_values(own: &Value, other: &Value) -> Option<Value> {
+    if includes_values(own, other) {
+        return Some(other.clone());
+    }
+    if includes_values(other, own) {
+        return Some(own.clone());
+    }
+    if let Value::Object(principals) = own {
+        let of_kind =
+            |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
+        let common: Map<_, _> = principals.iter().filter_map(of_kind).collect();
+        return (!common.is_empty()).then_some(Value::Object(common));
+    }
+
+    let mut common: Vec<_> = items(own).iter().filter(|value| includes_values(other, value)).cloned().collect();
+    for value in items(other) {
+        if includes_values(own, value) && !common.contains(value) {
+            common.push(value.clone());
+        }
+    }
+    (!common.is_empty()).then_some(Value::Array(common))
+}
+
 fn share_value(one: &Value, other: &Value) -> bool {
     if let (Value::Object(one), Value::Object(other)) = (one, other) {
         return one.iter().any(|(kind, values)| other.get(kind).is_some_and(|other| share_value(values, other)));
     }
-    list(one).iter().any(|value| includes_values(other, value))
-        || list(other).iter().any(|value| includes_values(one, value))
+    items(one).iter().any(|value| includes_values(other, value))
+        || items(other).iter().any(|value| includes_values(one, value))
 }
 
 fn includes_values(wide: &Value, narrow: &Value) -> bool {
@@ -96,9 +166,19 @@ fn includes_values(wide: &Value, narrow: &Value) -> bool {
 
     let matches = |pattern: &Value, value: &Value| {
         let prefix = pattern.as_str().and_then(|pattern| pattern.strip_suffix('*'));
-        pattern == value || prefix.zip(value.as_str()).is_some_and(|(prefix, value)| value.starts_with(prefix))
+        let name = value.as_str().or(value[0].as_str());
+        pattern == value || prefix.zip(name).is_some_and(|(prefix, name)| name.starts_with(prefix))
     };
-    list(narrow).iter().all(|value| list(wide).iter().any(|pattern| matches(pattern, value)))
+    items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
+}
+
+/// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.
+fn items(value: &Value) -> &[Value] {
+    let is_pair = |arn: &str, both: &str| !arn.starts_with("arn:aws:s3:") && both.starts_with(&format!("{arn} "));
+    match list(value) {
+        [Value::String(arn), Value::String(both)] if is_pair(arn, both) => std::slice::from_ref(value),
+        all => all,
+    }
 }
 
 fn list(value: &Value) -> &[Value] {

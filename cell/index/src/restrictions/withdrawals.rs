@@ -1,6 +1,6 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
-use super::statements::{canonical, includes, overlaps, parse};
+use super::statements::{canonical, differences, includes, intersection, overlaps, parse};
 use bulkhead_model::restrictions::{Restrictions, Subject};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,14 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
     }
 
     let added = after.difference(before);
-    let mut changes: Vec<_> = added.map(|one| (one.clone(), matches!(one, Subject::Denial { .. }))).collect();
+    let mut changes = Vec::new();
+    for subject in added {
+        changes.push((subject.clone(), matches!(subject, Subject::Denial { .. })));
+        if let Subject::Grant { scope, what } = subject {
+            changes.push((remainder(scope, what, NOTHING), false));
+        }
+    }
+
     for removed in before.difference(after) {
         let Subject::Grant { scope, what: withdrawn } = removed else {
             changes.push((removed.clone(), false));
@@ -28,12 +35,54 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         }
 
         changes.push((removed.clone(), true));
-        for (what, _) in others().filter(|(_, other)| includes(&grant, other) || overlaps(&grant, other)) {
-            let rest = Subject::Remainder { scope: scope.clone(), withdrawn: withdrawn.clone(), what: (*what).clone() };
-            changes.push((rest, true));
+        let parts = others().filter(|(_, other)| includes(&grant, other) || overlaps(&grant, other));
+        let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
+        if parts.is_empty() && grant.is_object() {
+            parts.push(NOTHING);
         }
+        changes.extend(parts.into_iter().map(|what| (remainder(scope, withdrawn, what), true)));
     }
     changes
+}
+
+/// The remainder of a statement that was removed entirely. It lets [`of_conflicts`] see that removal.
+const NOTHING: &str = "";
+
+fn remainder(scope: &str, withdrawn: &str, what: &str) -> Subject {
+    Subject::Remainder { scope: scope.into(), withdrawn: withdrawn.into(), what: what.into() }
+}
+
+/// If two cells have each narrowed a statement, only the part that both have kept remains. Returns the subjects that
+/// withdraw the rest. `new` are the entries of the other cell that `own` lacks.
+pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject> {
+    let known = Withdrawals::new(own);
+    let mut subjects = BTreeSet::new();
+    for subject in new.imposed() {
+        let Subject::Remainder { scope, withdrawn, what } = subject else { continue };
+        let grant = |what: &str| Subject::Grant { scope: scope.clone(), what: what.into() };
+        let Some(withdrawal) = known.grants.get(scope).and_then(|grants| grants.get(withdrawn)) else { continue };
+        if new.is_imposed(&grant(withdrawn)) == Some(false) {
+            continue;
+        }
+
+        let theirs = parse(what);
+        let parts = known
+            .of(scope)
+            .flat_map(|one| &one.remainders)
+            .filter(|part| withdrawal.remainders.contains(part) || includes(&withdrawal.grant, part));
+        for ours in parts.filter(|ours| **ours != theirs) {
+            let common = intersection(ours, &theirs).map(|common| canonical(&common));
+            let both = [ours, &theirs].into_iter().filter(|kept| kept.is_object()).map(canonical);
+            // A part that was changed again has its own entry.
+            let is_current =
+                |kept: &String| new.get(&grant(kept)).is_none() && own.is_imposed(&grant(kept)) != Some(true);
+            for kept in both.filter(is_current) {
+                subjects.extend(common.as_deref().map(|common| remainder(scope, &kept, common)));
+                subjects.insert(grant(&kept));
+            }
+        }
+    }
+    subjects
 }
 
 struct Withdrawal {
@@ -94,8 +143,24 @@ impl Withdrawals {
     pub fn remainders(&self, scope: &str, statements: &[Value]) -> Vec<Value> {
         let grants: Vec<_> = statements.iter().map(|statement| parse(&canonical(statement))).collect();
         let all = self.of(scope).flat_map(|one| &one.remainders);
-        let parts = all.filter(|rest| grants.iter().any(|grant| includes(grant, rest)));
-        parts.filter(|rest| !self.is_withdrawn(scope, rest)).cloned().collect()
+
+        let kept = all.flat_map(|rest| grants.iter().map(move |grant| (rest, grant))).filter_map(|(rest, grant)| {
+            if includes(grant, rest) { Some(rest.clone()) } else { intersection(grant, rest) }
+        });
+
+        // The tenant may have added these to a statement before its withdrawal arrived.
+        let added = self
+            .of(scope)
+            .flat_map(|one| grants.iter().flat_map(|grant| differences(grant, &one.grant)))
+            .filter(|part| !self.is_partly_withdrawn(scope, part));
+
+        let mut parts = Vec::new();
+        for part in kept.chain(added) {
+            if !self.is_withdrawn(scope, &part) && !parts.iter().any(|other| includes(other, &part)) {
+                parts.push(part);
+            }
+        }
+        parts
     }
 
     fn of(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {

@@ -168,12 +168,13 @@ fn a_relocation_is_not_a_change_for_rewinds_and_failovers() {
     tenant.put("kept", old, 3..5);
     let before = undo::moment(&mut tenant.world);
     tenant.world.must(Command::Feed(FeedCommand::Follow { account: account(1), follower: "f".into() }));
+    let first = feed::next(&tenant.world.store, account(1)).expect("memory").expect("it is followed");
     tenant.world.must(delete(tenant.bucket, &["deleted"]));
     let (records, (new, commands)) = (undo::size(&tenant.world, 1).records, tenant.plan());
     tenant.run_twice(&commands);
     assert_eq!(undo::size(&tenant.world, 1).records, records);
     assert!(tenant.is_live(old) && !tenant.is_indexed(old));
-    let Ok(FeedPage::Entries(entries)) = feed::read(&tenant.world.store, account(1), 1, 1 << 20) else {
+    let Ok(FeedPage::Entries(entries)) = feed::read(&tenant.world.store, account(1), first, 1 << 20) else {
         panic!("the account is followed")
     };
     assert_eq!(entries.iter().map(|(_, entry)| entry.is_relocation).collect::<Vec<_>>(), [false, true]);

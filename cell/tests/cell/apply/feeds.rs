@@ -54,18 +54,18 @@ fn entries_go_when_all_have_read_them_and_the_feed_with_its_last_follower() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
     let (slow, fast) = (follow(&mut world, 1, "slow"), follow(&mut world, 1, "fast"));
-    assert_eq!((slow, fast), (1, 1));
+    assert_eq!(slow, fast);
     for tag in 1..=3 {
         put_small(&mut world, bucket, "k", tag, 3);
     }
     let has_read = |follower: &str, next| {
         Command::Feed(FeedCommand::Read { account: account(1), follower: follower.into(), next })
     };
-    world.must(has_read("fast", 4));
-    assert!(matches!(read(&world, 1, 1), FeedPage::Entries(entries) if entries.len() == 3), "one has not read them");
-    world.must(has_read("slow", 3));
-    assert_eq!(read(&world, 1, 2), FeedPage::Behind);
-    assert!(matches!(read(&world, 1, 3), FeedPage::Entries(entries) if entries.len() == 1));
+    world.must(has_read("fast", fast + 3));
+    assert!(matches!(read(&world, 1, slow), FeedPage::Entries(entries) if entries.len() == 3), "one has not read them");
+    world.must(has_read("slow", slow + 2));
+    assert_eq!(read(&world, 1, slow + 1), FeedPage::Behind);
+    assert!(matches!(read(&world, 1, slow + 2), FeedPage::Entries(entries) if entries.len() == 1));
     digests(&mut world, 1);
 
     for follower in ["slow", "fast"] {

@@ -150,6 +150,35 @@ fn rewind_restores_withdrawn_access_only_on_request() {
 }
 
 #[test]
+fn copy_of_a_deleted_account_is_closed_from_its_activation() {
+    let mut copy = copy_of(&mut World::new());
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Subject::Deletion, Timestamp(5));
+
+    activate(&mut copy, restrictions);
+
+    assert!(!Gate::default().may_act(&copy.store, account(1)).expect("memory"));
+}
+
+#[test]
+fn rewind_does_not_repeat_a_withdrawal_from_between_a_loss_and_its_target() {
+    let mut world = logged(World::new());
+    let mut loss = Restrictions::default();
+    loss.impose(Subject::LostReplicas(Timestamp(0)), Timestamp(1));
+    world.must(Command::Restrict(account(1), RestrictCommand::Merge(loss)));
+    for statements in [&[ALL][..], &[], &[GET]] {
+        set_statements(&mut world, statements);
+        moment(&mut world);
+    }
+    let before = moment(&mut world);
+    set_statements(&mut world, &[GET, PUT]);
+
+    go_back(&mut world, whole(before));
+
+    assert_eq!(statements(&world), [GET]);
+}
+
+#[test]
 fn restoring_access_leaves_a_withdrawal_that_was_confirmed_after_an_earlier_rewind() {
     let mut world = logged(World::new());
     for (name, restores_access) in [("app", false), ("other", true)] {
@@ -162,6 +191,27 @@ fn restoring_access_leaves_a_withdrawal_that_was_confirmed_after_an_earlier_rewi
     }
 
     assert_eq!(statements(&world), [GET]);
+}
+
+#[test]
+fn statement_that_two_cells_have_narrowed_comes_back_without_either_part() {
+    let allow = |actions: &str| format!(r#"{{"Action":[{actions}],"Effect":"Allow","Resource":"*"}}"#);
+    let mut world = World::new();
+    set_statements(&mut world, &[&allow(r#""s3:First","s3:Second","s3:Kept""#)]);
+    let mut backup = copy_of(&mut world);
+    let mut standby = copy_of(&mut world);
+    set_statements(&mut world, &[&allow(r#""s3:Second","s3:Kept""#)]);
+    activate(&mut standby, Restrictions::default());
+    set_statements(&mut standby, &[&allow(r#""s3:First","s3:Kept""#)]);
+
+    standby.must(Command::Restrict(account(1), RestrictCommand::Merge(record(&world))));
+    activate(&mut backup, record(&standby));
+
+    for copy in [&standby, &backup] {
+        let user = copy.view().identity(account(1), User, "app").expect("memory").expect("it exists");
+        let is_allowed = |action: &&str| user.policies.iter().any(|policy| policy.document.contains(action));
+        assert_eq!(Vec::from_iter(["First", "Second", "Kept"].into_iter().filter(is_allowed)), ["Kept"]);
+    }
 }
 
 #[test]

@@ -222,12 +222,14 @@ async fn shown(cx: &Context, account_id: AccountId, record: MoveRecord) -> Accou
 fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
     let is_copy = matches!(target.presence, Presence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
+    // An earlier copy in the target has a position in another feed.
+    let read_to = target.read_to.filter(|next| is_copy && *next >= source.served_from.max(1));
     MoveProgress {
         objects: source.objects,
         objects_copied,
         bytes: source.bytes,
         bytes_copied,
-        lag: target.read_to.filter(|_| is_copy).map_or(0, |next| source.feed_end.saturating_sub(next)),
+        lag: read_to.map_or(0, |next| source.feed_end.saturating_sub(next)),
         seconds_left: source.bytes.saturating_sub(bytes_copied).div_ceil(cx.moves.bytes_per_second),
     }
 }

@@ -12,12 +12,13 @@ use crate::{
     identity::UserKey,
     keys,
     restrictions::{
-        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter,
+        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter, texts,
+        withdrawals,
     },
     rewind::RewindCommand,
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     api::cell::Activation,
     restrictions::{Restrictions, Subject},
 };
@@ -30,12 +31,21 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
     let presence = moves::residence(draft, account)?.presence;
     match command {
         RestrictCommand::Merge(known) => {
-            let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
-            if matches!(presence, Presence::Serving { .. }) || is_recovering && presence.is_withheld() {
-                merge(draft, account, &known)?;
-            }
-            if restrictions::of(draft.view(), account)?.newer_than(&known).is_empty() {
+            let own = restrictions::of(draft.view(), account)?;
+            if own.newer_than(&known).is_empty() {
                 draft.delete(keys::restrictions::unreported(account));
+            }
+
+            // The account has been activated elsewhere, so this cell may lack the changes that were made there.
+            let is_serving = matches!(presence, Presence::Serving { .. });
+            let new = known.newer_than(&own);
+            if is_serving && new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_))) {
+                timers::pause_all(draft, account)?;
+            }
+
+            let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
+            if is_serving || is_recovering && presence.is_withheld() {
+                merge(draft, account, &known)?;
             }
         }
         RestrictCommand::Activate { activation, day_ms } => {
@@ -76,18 +86,23 @@ fn store(draft: &mut Draft<'_>, account: AccountId, before: &Restrictions, after
         draft.delete(keys::restrictions::entry(account, subject));
     }
     for (subject, entry) in after.entries().filter(|(subject, entry)| before.get(subject) != Some(**entry)) {
-        draft.put(keys::restrictions::entry(account, subject), &StoredRestriction(subject.clone(), *entry));
+        let stored = StoredRestriction { subject: subject.clone(), entry: *entry, applied: draft.time() };
+        draft.put(keys::restrictions::entry(account, subject), &stored);
     }
 }
 
 /// Only the new entries are enforced, because the rows already reflect the others.
 fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Decision<()> {
     let own = restrictions::of(draft.view(), account)?;
-    store(draft, account, &own, &own.merge(other));
+    let mut other = other.clone();
+    for subject in withdrawals::of_conflicts(&own, &other.newer_than(&own)) {
+        other.impose(subject, draft.time());
+        draft.put(keys::restrictions::unreported(account), &());
+    }
+    store(draft, account, &own, &own.merge(&other));
 
-    let latest = own.latest();
     let new = other.newer_than(&own).filter(|subject, entry| match subject {
-        Subject::Forgotten => entry.imposed > latest,
+        Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
         // The settings also close a deleted account.
         Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
         _ => true,
@@ -106,10 +121,18 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     Ok(objects::restrict(draft, account, &new)?)
 }
 
+/// Whether another copy has dropped entries that `own` lacks. The last of them was imposed at `until`.
+fn has_missed_forgotten(own: &Restrictions, until: Timestamp) -> bool {
+    // After a loss, later entries do not prove that the copy has all earlier ones.
+    let may_have_gap = own.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since <= until));
+    until > own.latest() || may_have_gap && own.entries().all(|(_, entry)| entry.imposed != until)
+}
+
 /// Gives a bucket the denials that were added to an earlier bucket with its name.
 pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, bucket: &str) -> Result<(), StoreError> {
     let all = restrictions::of(draft.view(), account)?;
-    let mut filter = Filter::new(&all.filter(|subject, _| matches!(subject, Subject::Denial { .. })));
+    let denials = texts::expand(&all, &all).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
+    let mut filter = Filter::new(&denials);
     filter.is_late = true;
 
     let row = ItemRow::of(draft, account, Item::new(ItemKind::BucketAccess, bucket))?;
@@ -119,7 +142,7 @@ pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, bucket:
 /// Leaves out the tags of resources that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
     let all = restrictions::of(draft.view(), account)?.merge(restrictions);
-    let restrictions = attributes::without_replaced(restrictions, &all);
+    let restrictions = texts::expand(&attributes::without_replaced(restrictions, &all), &all);
 
     let key = |subject: &Subject| {
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
@@ -139,7 +162,7 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
     Ok(filter)
 }
 
-/// Those condition keys that occur in no policy of the account. Policies are stored as text.
+/// Those condition keys that occur in no policy of the account.
 fn untested_keys(
     draft: &Draft<'_>,
     account: AccountId,
@@ -147,12 +170,29 @@ fn untested_keys(
 ) -> Result<BTreeSet<String>, StoreError> {
     if !keys.is_empty() {
         for row in ItemRow::all(draft, account)? {
-            let text =
-                String::from_utf8_lossy(&draft.now(row.family, &row.key)?.unwrap_or_default()).to_ascii_lowercase();
+            let text = policy_text(draft, &row)?.to_ascii_lowercase();
             keys.retain(|key| !attributes::is_tested(key, &text));
         }
     }
     Ok(keys)
+}
+
+/// Policies are stored as they were sent. If a row may have JSON escapes, its decoded statements are added.
+fn policy_text(draft: &Draft<'_>, row: &ItemRow) -> Result<String, StoreError> {
+    let value = draft.now(row.family, &row.key)?;
+    let mut text = String::from_utf8_lossy(value.as_deref().unwrap_or_default()).into_owned();
+    if text.contains('\\') {
+        let mut filter = Filter::default();
+        filter.apply(draft, row.account, &row.item, value)?;
+        for subject in &filter.seen {
+            if let Subject::Grant { what, .. } | Subject::Denial { what, .. } = subject
+                && what.starts_with('{')
+            {
+                text += what;
+            }
+        }
+    }
+    Ok(text)
 }
 
 fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
@@ -162,6 +202,7 @@ fn restrict_credentials(draft: &mut Draft<'_>, account: AccountId, new: &Restric
     let before = draft.get(&keys::accounts::settings(account))?.unwrap_or_default();
     let mut settings = before.clone();
     settings.suspended = new.is_imposed(&Subject::Suspension).unwrap_or(settings.suspended);
+    settings.suspended |= new.is_imposed(&Subject::Deletion) == Some(true);
 
     for key in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
         let is_deleted = new.get(&Subject::DeletedKey(key.clone())).is_some();

@@ -27,6 +27,13 @@ pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> +
         .chain((old.tags != new.tags).then_some(ItemKind::ObjectTags))
 }
 
+/// The kinds of access that an object may have lost between the `old` state that comes back and the present.
+///
+/// The present object does not tell, because it may have replaced the old one after such a change.
+pub fn possible_losses(old: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
+    (!old.acl.is_empty()).then_some(ItemKind::ObjectAcls).into_iter().chain([ItemKind::ObjectTags])
+}
+
 /// Records that an object has lost these kinds of access.
 pub fn track(
     draft: &mut Draft<'_>,
@@ -62,12 +69,12 @@ fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<
 
     let now = draft.time();
     let row = keys::restrictions::entry(state.owner, &subject);
-    let Some(StoredRestriction(_, known)) = draft.get(&row)? else {
+    let Some(known) = draft.get(&row)? else {
         return update(draft, state.owner, |record| record.impose(subject, now));
     };
     // The record does not grow, so a frequent call need not read all of it.
-    let imposed = now.max(Timestamp(known.imposed.0 + 1));
-    draft.put(row, &StoredRestriction(subject, Entry { imposed, is_lifted: false }));
+    let entry = Entry { imposed: now.max(Timestamp(known.entry.imposed.0 + 1)), is_lifted: false };
+    draft.put(row, &StoredRestriction { subject, entry, applied: now });
     Ok(())
 }
 
@@ -82,7 +89,7 @@ pub fn restrict_revived(
     if kinds.is_empty() {
         return Ok(());
     }
-    let since = restrictions::of(draft.view(), account)?.filter(|_, entry| entry.imposed >= target);
+    let since = restrictions::since(draft.view(), account, target)?;
     let mut items = affected(draft, account, &since)?;
     items.retain(|item| item.name == bucket.as_bytes() && kinds.contains(&item.kind));
     pause(draft, account, items)

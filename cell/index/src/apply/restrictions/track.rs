@@ -22,7 +22,7 @@ use crate::{
         self, Item, ItemKind, Paused, RestrictCommand,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, SESSION_DURATION},
         grants::{DENY_ALL, Filter},
-        withdrawals,
+        texts, withdrawals,
     },
     undo::UndoCommand,
 };
@@ -104,6 +104,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
             changed.extend(newly_tested_tags(draft, account, &changed)?);
         }
         drop_labels(draft, account, &mut changed)?;
+        texts::shorten(&mut changed);
         changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();
@@ -153,14 +154,7 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
 
 fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
     let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let all = restrictions::of(draft.view(), account)?;
-    // A revocation that a failover had left behind may have arrived after the target.
-    let losses = all
-        .imposed()
-        .filter_map(|subject| if let Subject::LostReplicas(since) = subject { Some(*since) } else { None });
-    let from = losses.fold(rewind.target.at, Ord::min);
-    let since = all
-        .filter(|subject, entry| entry.imposed >= if *subject == Subject::Forgotten { rewind.target.at } else { from });
+    let since = restrictions::since(draft.view(), account, rewind.target.at)?;
     restrict_rows(draft, rows, filter_for(draft, account, &since)?)?;
     pause_deliveries(draft, rows)
 }
@@ -190,6 +184,7 @@ fn changed_grants<'r>(
     draft: &Draft<'_>,
     rows: impl Iterator<Item = &'r ItemRow>,
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
     let mut before = Filter::default();
     let mut after = Filter::default();
     let mut deleted = Filter::default();
@@ -209,7 +204,14 @@ fn changed_grants<'r>(
             }
             continue;
         }
-        before.apply(draft, *account, item, old)?;
+        if item.kind == ItemKind::Topic && new.is_none() {
+            // Its denials must still apply if it comes back.
+            let mut topic = Filter::default();
+            topic.apply(&unchanged, *account, item, old)?;
+            before.seen.extend(topic.seen.into_iter().filter(|subject| matches!(subject, Subject::Grant { .. })));
+            continue;
+        }
+        before.apply(&unchanged, *account, item, old)?;
         after.apply(draft, *account, item, new)?;
     }
 

@@ -96,16 +96,9 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     } else {
         hand_over_blobs(draft, at, &object)?;
         let state = usage::bucket(draft, at.bucket)?;
-        if let Some(current) = draft.get(&objects::row(at.bucket, at.key))? {
-            let kinds = Vec::from_iter(restrictions::objects::differences(&object.marks, &current.marks));
-            restrictions::objects::restrict_revived(
-                draft,
-                state.owner,
-                &bucket,
-                &kinds,
-                origin.failed_over.unwrap_or(origin.modified),
-            )?;
-        }
+        let kinds = Vec::from_iter(restrictions::objects::possible_losses(&object.marks));
+        let since = origin.failed_over.unwrap_or(origin.modified);
+        restrictions::objects::restrict_revived(draft, state.owner, &bucket, &kinds, since)?;
         batch(draft, (at.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
             Versioning::Enabled => insert(writer, at, origin, object),
             Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object),
