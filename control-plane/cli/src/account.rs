@@ -354,7 +354,8 @@ fn shown(account: Account) -> Result<Output, CliError> {
 }
 
 fn explain_text(account: String, explained: &Explained) -> String {
-    let regions = if explained.regions.is_empty() { "any".to_owned() } else { explained.regions.join(", ") };
+    let regions =
+        if explained.regions.is_empty() { "that of its cell".to_owned() } else { explained.regions.join(", ") };
     let apart = explained.apart.clone().unwrap_or_else(|| "none".into());
     let head = facts(&[
         ("account", account),

@@ -2,19 +2,20 @@
 
 use super::endpoints;
 use crate::{
+    accounts::plan::unsent,
     cell_client::CellError,
     context::Context,
     directory::{
         command::{Command, Done},
         keys, read,
-        record::{Account, moves::Phase},
+        record::Account,
     },
     http::{
         error::{Failure, Reply},
         extract::{self, Body, Params},
         routes::Routes,
     },
-    transfers::backups::archive::Archive,
+    transfers::{backups::archive::Archive, standbys::command::StandbyCommand},
 };
 use axum::{
     Json,
@@ -108,6 +109,12 @@ pub async fn release(
         // A copy that begins later cannot contain the bucket, so other accounts need no tombstone.
         let tombstone = Tombstone { account, what: Deleted::Bucket { name: bucket.clone(), claim }, epoch: home.epoch };
         cx.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
+
+        // The bucket may have been empty only because the account has lost the objects that a copy still has.
+        let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.view().await?, account)?;
+        if has_losses && !matches!(unsent::cell_with_lost_writes(&cx, account).await, Ok(None)) {
+            cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
+        }
     }
     cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -142,15 +149,13 @@ async fn check_not_reserved(cx: &Context, wanted: &ClaimBucket) -> Result<(), Fa
     let owner = read::tombstones::lost_bucket_owner(&view, &wanted.bucket)?;
     let Some(account) = owner.filter(|owner| *owner != wanted.account) else { return Ok(()) };
 
-    let has_deposed_cell =
-        read::moves::copies(&view, account)?.iter().any(|(_, copy)| copy.phase() == Some(Phase::Deposed));
     let has_returned_cell = match read::written_off(&view, account)? {
         Some(record) => cx.cells.returned_nodes(&record.cell)?.is_some(),
         None => false,
     };
-    if has_deposed_cell || has_returned_cell {
+    if has_returned_cell || unsent::cell_with_lost_writes(cx, account).await?.is_some() {
         return Err(Failure::conflict(
-            "the bucket name belongs to an account whose previous cell may still have the bucket",
+            "the bucket name belongs to an account whose data in another cell may still include the bucket",
         ));
     }
 

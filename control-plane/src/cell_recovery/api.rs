@@ -74,9 +74,12 @@ async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<Cel
     let view = cx.directory.view().await?;
     let mut newer_backups = Vec::new();
     for (account, record) in backups::read::all(&view)? {
-        let last =
-            record.backup.last.filter(|last| last.cell == id && (recovery.last_change..recovery.at).contains(&last.at));
-        newer_backups.extend(last.map(|last| (account, last.at)));
+        // The index may have missed the account's stay in the cell that was backed up.
+        if let Some(last) = record.backup.last.filter(|last| (recovery.last_change..recovery.at).contains(&last.at))
+            && (last.cell == id || read::account(&view, account)?.is_some_and(|known| known.cell == id))
+        {
+            newer_backups.push((account, last.at));
+        }
     }
     let nodes_to_replace = cell.nodes.iter().map(|node| node.node).filter(|node| recovery.expelled.contains(node));
     Ok(Json(Some(CellRecovery {

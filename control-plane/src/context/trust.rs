@@ -22,6 +22,8 @@ struct State {
     /// What the comparison waits for, and what it could not settle.
     waits: Vec<String>,
     conflicts: Vec<String>,
+    /// Conflicts that a later comparison would not find again.
+    warnings: BTreeSet<String>,
     /// Nodes whose addresses an operator has given to this process.
     named: Vec<CellAt>,
     /// The cells whose tombstones the present recovery has read.
@@ -71,9 +73,14 @@ impl Trust {
         self.state.lock().waits.clone()
     }
 
-    /// Names, keys and addresses that two accounts claim.
+    /// What the recovery has left for an operator to resolve.
     pub fn conflicts(&self) -> Vec<String> {
-        self.state.lock().conflicts.clone()
+        let state = self.state.lock();
+        state.warnings.iter().chain(&state.conflicts).cloned().collect()
+    }
+
+    pub fn add_warnings(&self, warnings: Vec<String>) {
+        self.state.lock().warnings.extend(warnings);
     }
 
     /// Whether a comparison has ended.

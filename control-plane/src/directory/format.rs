@@ -5,7 +5,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, RestoreRecord},
+        backups::{BackupPlan, RestoreRecord, TargetChanged},
         fleet::{Fleet, Hold},
         generation::Generation,
         gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
@@ -89,6 +89,7 @@ records! {
     V13;
     StoredRestrictions => "restrictions",
     WrittenOffCell => "written-off cell",
+    TargetChanged => "time of the backup target",
     ReservedName => "reserved bucket name";
 }
 

@@ -111,6 +111,8 @@ pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
 pub const BACKUPS: &str = "backup/";
 pub const RUNNING_RESTORES: &str = "restoring/";
 pub const ENDED_RESTORES: &str = "restored/";
+/// The key in [`META`] of [`super::record::backups::TargetChanged`].
+pub const TARGET_CHANGED_KEY: &[u8] = b"target-changed";
 /// Prefix of the key of an account's last drill that was overwritten in [`ENDED_RESTORES`]. Since version 12.
 pub const KEPT_DRILLS: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].

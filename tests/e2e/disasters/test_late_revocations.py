@@ -5,7 +5,8 @@ from support.disasters import recover_directory_on_hold, snapshot
 from support.errors import DENIED, outcome
 from support.fleet import FAR, one_cell, read, wait
 from support.identities import create_user, with_key
-from support.policies import allow, deny_if, policy
+from support.policies import allow, deny, deny_if, policy
+from support.processes import processes, wait_until_ready
 from support.sessions import assume, client, role, tenant
 from support.unsent import fail_over_unnoticed
 
@@ -161,7 +162,7 @@ def test_replication_rule_that_got_another_role_is_disabled(fleet, account):
         account.bucket(bucket, versions=True)
     account.replicate("data", "mirror")
     changed = s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
-    changed["Role"] = f"arn:aws:iam::{account.id}:role/other"
+    changed["Role"] = account.replicate("mirror", "data")
     fleet.standby(account)
     fail_over_unnoticed(fleet, account, lambda: s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=changed))
 
@@ -169,3 +170,39 @@ def test_replication_rule_that_got_another_role_is_disabled(fleet, account):
 
     [rule] = s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]["Rules"]
     assert rule["Status"] == "Disabled"
+
+
+@one_cell
+def test_topic_whose_deletion_was_not_sent_gets_its_last_denial(fleet, account):
+    sns = account.client("sns")
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    user = create_user(account, "publisher", policy(allow()))
+    denial = deny("sns:Publish", topic, Principal={"AWS": f"arn:aws:iam::{account.id}:user/publisher"})
+    fleet.standby(account)
+
+    def deny_and_delete():
+        sns.set_topic_attributes(TopicArn=topic, AttributeName="Policy", AttributeValue=policy(denial))
+        sns.delete_topic(TopicArn=topic)
+
+    fail_over_unnoticed(fleet, account, deny_and_delete)
+
+    bring_back_first_cell(fleet)
+
+    assert outcome(user.client("sns").publish, TopicArn=topic, Message="news") == "AuthorizationError"
+
+
+def test_root_key_that_is_deleted_on_hold_stops_working_when_its_cell_returns(fleet, account):
+    home = account.cell()
+    key = account.key["access_key_id"]
+    fleet.run("key", "create", account.id)
+    older = snapshot(fleet)
+    fleet.nodes("kill", account.other_cell())
+    recover_directory_on_hold(fleet, older)
+    fleet.nodes("kill", home)
+
+    fleet.fails("key", "delete", account.id, key)
+    fleet.nodes("start", home)
+
+    node = processes(fleet, cell=home)[0]
+    wait_until_ready([node])
+    wait("the deletion", lambda: all(key not in held["keys"] for held in node.admin("GET", "holdings/accounts")))

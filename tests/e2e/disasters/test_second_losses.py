@@ -5,11 +5,12 @@ from support.disasters import (
     PoweredOffCell,
     health,
     recover_directory_on_hold,
+    recover_from_third_node,
     snapshot,
+    stop_third_node,
     write_off,
 )
 from support.fleet import DEADLINE_SECONDS, FAR, compliance, one_cell, wait
-from support.processes import processes
 from support.unsent import fail_over, fail_over_without, merge
 
 pytestmark = pytest.mark.release
@@ -18,20 +19,6 @@ LOCKED = {"late": b"locked"}
 
 def write_locked(account):
     wait("the write", lambda: account.s3.put_object(Bucket="data", Key="late", Body=LOCKED["late"], **compliance()))
-
-
-def stop_third_node(fleet, cell):
-    """The node has all changes so far, and misses the later ones."""
-    nodes = processes(fleet, cell=cell)
-    newest = max(node.admin("GET", "status")["applied"] for node in nodes)
-    wait("the log", lambda: all(node.admin("GET", "status")["applied"] >= newest for node in nodes))
-    fleet.run("node", "stop", f"{cell}-3")
-
-
-def recover_from_third_node(fleet, cell):
-    fleet.run("node", "start", "--wait=0", f"{cell}-3")
-    wait("the plan", lambda: "never rejoin" in fleet.fails("cell", "recover", cell))
-    return fleet.run("cell", "recover", cell, "--yes", "--wait", DEADLINE_SECONDS, check=False)
 
 
 @one_cell

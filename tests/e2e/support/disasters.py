@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 from support.fleet import DEADLINE_SECONDS, wait
+from support.processes import processes
 
 
 def back_up(fleet, account):
@@ -38,6 +39,20 @@ def recover_directory_on_hold(fleet, *source):
     fleet.lose_directory()
     fleet.fails("control-plane", "recover", *source, "--wait", 1)
     wait("the other cells", lambda: fleet.run("control-plane", "recovery", "--finish"))
+
+
+def stop_third_node(fleet, cell):
+    """The node has all changes so far, and misses the later ones."""
+    nodes = processes(fleet, cell=cell)
+    newest = max(node.admin("GET", "status")["applied"] for node in nodes)
+    wait("the log", lambda: all(node.admin("GET", "status")["applied"] >= newest for node in nodes))
+    fleet.run("node", "stop", f"{cell}-3")
+
+
+def recover_from_third_node(fleet, cell):
+    fleet.run("node", "start", "--wait=0", f"{cell}-3")
+    wait("the plan", lambda: "never rejoin" in fleet.fails("cell", "recover", cell))
+    return fleet.run("cell", "recover", cell, "--yes", "--wait", DEADLINE_SECONDS, check=False)
 
 
 def health(fleet):

@@ -28,7 +28,7 @@ pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
     let merged = known.merge(&command.restrictions);
     match command.account {
         Some(account) => restrict_account(set, account, &merged, command.needs_delivery)?,
-        None => revoke_tokens(set, &merged)?,
+        None => revoke_tokens(set, &known, &merged)?,
     }
     if merged != known {
         set.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
@@ -46,6 +46,12 @@ fn restrict_account(
     let mut account = Account { regions: restrictions.regions(before.regions.clone()), ..before.clone() };
     // A recovery also suspends accounts that may have been deleted, so a lifted entry resumes nothing here.
     if account.state == AccountState::Active && restrictions.imposed().any(Subject::closes_account) {
+        account.state = AccountState::Suspended;
+        account.since = set.time();
+    }
+    // The account was undeleted or restored after the directory's snapshot, so it must not be purged.
+    if account.state == AccountState::Deleted && restrictions.is_imposed(&Subject::Deletion) == Some(false) {
+        set.delete_deletion(id);
         account.state = AccountState::Suspended;
         account.since = set.time();
     }
@@ -72,10 +78,15 @@ fn restrict_account(
     Ok(())
 }
 
-fn revoke_tokens(set: &mut ChangeSet<'_>, restrictions: &Restrictions) -> Result<(), StoreError> {
+/// Accompanies the digest of a revoked initial token, which has no record by which a recovery could recognise it.
+pub fn initial_token() -> Subject {
+    Subject::Token("initial".into())
+}
+
+fn revoke_tokens(set: &mut ChangeSet<'_>, known: &Restrictions, restrictions: &Restrictions) -> Result<(), StoreError> {
     // A token that was valid again after a recovery may have been used to create others.
     let tokens = read::tokens(set.view)?;
-    let mut revived = Vec::new();
+    let mut revived = Vec::from_iter(restrictions.newer_than(known).get(&initial_token()).map(|entry| entry.imposed));
     for (subject, entry) in restrictions.entries() {
         if let Subject::Token(digest) = subject
             && tokens.iter().any(|(_, token)| token.digest == *digest && token.role == Role::Admin)
@@ -163,7 +174,6 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
         Mutation::DeleteRange { .. } => return Ok(None),
     };
     let name = String::from_utf8_lossy(key);
-    let revocation = |digest: String| (None, vec![(Subject::Token(digest), true)]);
 
     Ok(if family == keys::ACCOUNTS {
         let id = read::account_key(key)?;
@@ -175,9 +185,10 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
         let before = read::key(set.view, &id)?.filter(|before| before.state == KeyState::Active);
         before.map(|before| (Some(before.account), Vec::from_iter(key_change(id, &before, after.as_ref()))))
     } else if family == keys::TOKENS && value.is_none() {
-        read::token(set.view, &name)?.map(|token| revocation(token.digest))
+        read::token(set.view, &name)?.map(|token| (None, vec![(Subject::Token(token.digest), true)]))
     } else {
-        name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META).map(|digest| revocation(digest.into()))
+        let digest = name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META);
+        digest.map(|digest| (None, vec![(Subject::Token(digest.into()), true), (initial_token(), true)]))
     })
 }
 

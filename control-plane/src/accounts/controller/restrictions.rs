@@ -39,7 +39,12 @@ impl CollectRestrictions {
         }
 
         for unsettled in self.cx.directory.local_unsettled()? {
-            if let Unsettled::Settings(account) = unsettled
+            let account = match unsettled {
+                Unsettled::Settings(account) => Some(account),
+                Unsettled::Key(key) => read::key(&view, &key)?.map(|key| key.account),
+                Unsettled::Account(_) | Unsettled::Limits(_) | Unsettled::Bucket(_) => None,
+            };
+            if let Some(account) = account
                 && let Some(record) = read::account(&view, account)?
                 && self.delivered.lock().get(&account) != Some(&read::restrictions(&view, Some(account))?)
             {

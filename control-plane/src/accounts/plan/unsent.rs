@@ -8,19 +8,15 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Subject};
 use bulkhead_moves::{Link, call, rescue};
+use bulkhead_replica::{Reader, StoreError};
 
 /// Refuses to delete an account that has no buckets, but may have unsent writes. Its cell would refuse only after the directory has begun.
 pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Failure> {
-    let copies = read::moves::copies(&cx.directory.view().await?, account)?;
-    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
-    let has_lost_changes = restrictions.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. }));
-    for (cell, copy) in &copies {
-        if copy.phase() == Some(Phase::Deposed) || has_lost_changes && may_be_ahead(cx, account, cell).await? {
-            return Err(Failure::conflict(format!(
-                "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to \
-                 delete them with the account"
-            )));
-        }
+    if let Some(cell) = cell_with_lost_writes(cx, account).await? {
+        return Err(Failure::conflict(format!(
+            "cell {cell} may have unsent writes of account {account}; see `bulkhead health`, or add --purge to \
+             delete them with the account"
+        )));
     }
 
     let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();
@@ -32,6 +28,22 @@ pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Fai
         )));
     }
     Ok(())
+}
+
+/// A deposed cell, or one whose copy may have writes that the account has lost.
+pub async fn cell_with_lost_writes(cx: &Context, account: AccountId) -> Result<Option<CellId>, Failure> {
+    let copies = read::moves::copies(&cx.directory.view().await?, account)?;
+    let has_losses = has_unsaved_losses(&cx.directory.view().await?, account)?;
+    for (cell, copy) in copies {
+        if copy.phase() == Some(Phase::Deposed) || has_losses && may_be_ahead(cx, account, &cell).await? {
+            return Ok(Some(cell));
+        }
+    }
+    Ok(None)
+}
+
+pub fn has_unsaved_losses(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(read::restrictions(view, Some(account))?.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
 }
 
 pub async fn page(cx: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {

@@ -84,9 +84,11 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
     }
     let Some(target) = backups::plan::target::current(cx, cell).await? else { return Ok(()) };
 
-    let stored =
-        tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))
-            .await;
+    let stored = tokio::time::timeout(
+        CELL_CALL_DEADLINE,
+        Box::pin(backups::plan::target::last_backup(cx, target, account, cell)),
+    )
+    .await;
     match stored {
         Ok(Ok(Some((point, _)))) => {
             // No backup was due at this time, so the schedule does not change.

@@ -3,13 +3,19 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, RestoreRecord},
+    record::backups::{BackupPlan, RestoreRecord, TargetChanged},
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
 
 pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
     Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
+}
+
+/// When the target or one of its options was last set.
+pub fn target_changed(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let TargetChanged(at) = get(view, keys::META, keys::TARGET_CHANGED_KEY)?.unwrap_or_default();
+    Ok(at.max(plan(view)?.since))
 }
 
 /// The restore or drill of an account that is under way.

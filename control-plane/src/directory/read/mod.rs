@@ -132,6 +132,14 @@ pub fn account(view: &dyn Reader, id: AccountId) -> Result<Option<Account>, Stor
     get(view, keys::ACCOUNTS, &keys::account(id))
 }
 
+/// An account without recorded regions stays in that of its cell. `own` is the control plane's region.
+pub fn allowed_regions(view: &dyn Reader, account: &Account, own: &str) -> Result<Vec<String>, StoreError> {
+    if !account.regions.is_empty() {
+        return Ok(account.regions.clone());
+    }
+    Ok(Vec::from_iter(cell(view, &account.cell)?.map(|home| home.region(own).to_owned())))
+}
+
 /// Calls `see` with every account. Nothing is collected: there may be a million.
 pub fn each_account(view: &dyn Reader, mut see: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
     let all = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {

@@ -4,6 +4,10 @@ use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 
+/// When the backup target or one of its options was last set. Since version 13.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetChanged(pub Timestamp);
+
 /// What is backed up, and where to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPlan {

@@ -3,7 +3,10 @@
 use super::{Lines, account, cell};
 use crate::{
     accounts::command::MergeRestrictions,
-    directory::record::gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
+    directory::record::{
+        backups::TargetChanged,
+        gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
+    },
     transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
@@ -37,5 +40,6 @@ fn version_13_has_the_bytes_it_was_released_with() {
     let mut deletion = Restrictions::default();
     deletion.impose(Subject::Deletion, Timestamp(3));
     lines.add("Deletion", &StoredRestrictions(deletion));
+    lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
     lines.assert_pinned(include_str!("v13.txt"));
 }

@@ -61,7 +61,7 @@ pub fn of_recovery(is_on_hold: bool, conflicts: usize) -> Option<Found> {
         (false, 0) => return None,
         (false, _) => (
             format!("{} with the cells", text::count(conflicts, "conflict")),
-            "some buckets or accounts may be unreachable",
+            "some buckets or accounts may be unreachable, or may have been changed by a revoked token",
         ),
     };
     Some(warning(Kind::ControlPlaneDown, "directory", what, tenants, "bulkhead control-plane recovery"))

@@ -272,7 +272,10 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
         known.limits = adopted.limits;
         (known.limits_version, known.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
     }
-    if adopted.settings_version > known.settings_version {
+    // A restore takes the version of the settings back to that of the backup.
+    let may_be_restored =
+        set.format >= V13 && known.state == AccountState::Deleted && adopted.epoch > known.epoch && is_recovering(set)?;
+    if adopted.settings_version > known.settings_version || may_be_restored {
         // Keys that were disabled before format 13 have no restriction.
         for key in &adopted.disabled_keys {
             if let Some(record) = read::key(set.view, key)?.filter(|record| set.format >= V13 && record.account == id) {

@@ -4,7 +4,12 @@ use super::RecoveryError;
 use crate::{
     accounts::plan::restrictions::{import, impose},
     cell_client::CellError,
-    directory::{command::RecoveryStep, format, read, record::Cell, rules::cell},
+    directory::{
+        command::{DisasterCommand, RecoveryStep},
+        format, read,
+        record::Cell,
+        rules::cell,
+    },
     limits::{
         ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, ADOPTIONS_AT_ONCE, CELL_CALL_DEADLINE, CELLS_LISTED_AT_ONCE,
         CELLS_SUMMED_AT_ONCE, HOLDINGS_DEADLINE,
@@ -190,7 +195,7 @@ impl Keeper {
         conflicts: &mut Vec<String>,
     ) -> Result<bool, RecoveryError> {
         let (lacks, is_on_hold) = (found.lacks_any(), self.is_on_hold()?);
-        let Differences { accounts, buckets, gone, conflicts: these } = found;
+        let Differences { accounts, buckets, undeleted, gone, conflicts: these } = found;
         conflicts.extend(these);
         if !lacks && (gone.is_empty() || !is_on_hold) {
             return Ok(false);
@@ -198,6 +203,12 @@ impl Keeper {
         self.doubt().await?;
         let counts = (accounts.len(), buckets.len(), gone.keys.len(), gone.buckets.len());
         tracing::warn!(%cell, ?counts, "updating the directory from the cell: adding accounts and buckets, removing deleted keys and bucket names");
+        // Each command affects only an account in its own state, and leaves it suspended.
+        for account in undeleted {
+            let why = "it had failed after the state from which the directory was recovered".to_owned();
+            self.propose(DisasterCommand::FailPurge { account, why }).await?;
+            self.propose(DisasterCommand::CancelDeletion { account }).await?;
+        }
         // Apply deletions first, because their names may have been reused.
         for buckets in gone.buckets.chunks(ADOPTED_BUCKETS) {
             self.step(RecoveryStep::DropBuckets { buckets: buckets.to_vec() }).await?;

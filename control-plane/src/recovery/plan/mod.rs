@@ -2,3 +2,4 @@
 
 pub mod found;
 pub mod notes;
+pub mod tokens;

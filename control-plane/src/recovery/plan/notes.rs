@@ -49,6 +49,7 @@ pub struct Notes {
     /// The cells that are in service.
     cells: Vec<CellId>,
     backup_target: Option<BackupTarget>,
+    /// When the target or one of its options was last set.
     backup_target_since: Timestamp,
     backup_scopes: Vec<BackupScope>,
     /// The first accounts that are backed up. A cell knows that of its own accounts only after their first backup there.
@@ -92,7 +93,7 @@ impl Notes {
                 backups::read::first_scheduled(view, NOTED_ACCOUNTS_MAX)?
             },
             backup_target: plan.target,
-            backup_target_since: plan.since,
+            backup_target_since: read::backups::target_changed(view)?,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
             restrictions: read::restrictions(view, None)?,
             settings: settings::read::settings(view)?.into_iter().map(noted).collect(),
@@ -149,10 +150,15 @@ fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
     all(reports).max_by_key(|notes| notes.at).unwrap_or_default()
 }
 
+/// The revocations of tokens and sessions that only cells remember.
+pub fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Restrictions, StoreError> {
+    let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
+    Ok(noted.newer_than(&read::restrictions(view, None)?))
+}
+
 /// The commands that add the fleet's restrictions and configuration that only cells remember.
 pub fn forgotten(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
-    let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
-    let restrictions = noted.newer_than(&read::restrictions(view, None)?);
+    let restrictions = revocations(view, reports)?;
     let merge =
         (!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
@@ -172,14 +178,14 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
 /// Whether the backup target was set after the directory's data were written.
 pub fn have_later_target(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<bool, StoreError> {
     let (notes, plan) = (newest(reports), read::backups::plan(view)?);
-    let is_other = |noted: BackupTarget| plan.target.is_none_or(|known| known.to != noted.to);
-    Ok(plan.since < notes.backup_target_since && notes.backup_target.is_some_and(is_other))
+    let is_other = |noted: BackupTarget| plan.target.is_none_or(|known| known != noted);
+    Ok(read::backups::target_changed(view)? < notes.backup_target_since && notes.backup_target.is_some_and(is_other))
 }
 
 /// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the snapshot was taken.
 pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
     let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
-    let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
+    let is_later = plan.target.is_none() || read::backups::target_changed(view)? < notes.backup_target_since;
     let target = notes.backup_target.filter(|_| is_later);
     if target.is_some() || plan.target.is_some() {
         backups.extend(

@@ -5,8 +5,9 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::{Done, Refusal},
+        format::V13,
         keys, read,
-        record::backups::{BackupPlan, RestoreRecord},
+        record::backups::{BackupPlan, RestoreRecord, TargetChanged},
     },
     limits::backups::RESTORES_MAX,
 };
@@ -22,6 +23,9 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             set.audit("target of backups".into(), before.target.as_ref(), Some(&target));
             if before.target.as_ref().is_none_or(|before| before.to != target.to) {
                 (plan.since, plan.last_drill, plan.last_good_drill) = (now, None, None);
+            }
+            if set.format >= V13 {
+                set.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(now));
             }
             (plan.target, plan.revision) = (Some(target), plan.revision + 1);
         }

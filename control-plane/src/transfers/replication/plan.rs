@@ -24,7 +24,8 @@ pub(super) fn locate(
     buckets: &BTreeSet<String>,
 ) -> Result<Destinations, DirectoryError> {
     let view = cx.directory.local_view();
-    let allowed = read::account(&view, source)?.map(|known| known.regions);
+    let regions_of = |known| read::allowed_regions(&view, &known, cx.provisioner.region());
+    let allowed = read::account(&view, source)?.map(regions_of).transpose()?;
     let find = |bucket: &str| {
         let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {
             return Ok(Err("the bucket does not exist".into()));
@@ -39,7 +40,7 @@ pub(super) fn locate(
             return Ok(Err("the source account's allowed regions are missing from the directory".into()));
         };
         let region = record.region(cx.provisioner.region()).to_owned();
-        if !allowed.is_empty() && !allowed.contains(&region) {
+        if !allowed.contains(&region) {
             return Ok(Err(format!("it is in {region}, which is not an allowed region for the account")));
         }
         Ok::<_, DirectoryError>(Ok((owner, home)))

@@ -17,8 +17,16 @@ use serde::de::DeserializeOwned;
 pub const WAIT: &str = "--wait 8";
 
 /// The parts of messages from which an operator learns that a failed command may still have an effect.
-const UNCERTAIN: [&str; 7] =
-    ["not answer", "not confirm", "not known", "no leader", "is under way:", "cannot go on", "cannot be reached"];
+const UNCERTAIN: [&str; 8] = [
+    "not answer",
+    "not confirm",
+    "not known",
+    "no leader",
+    "is under way:",
+    "cannot go on",
+    "cannot be reached",
+    "the change is recorded",
+];
 
 pub fn is_uncertain(message: &str) -> bool {
     !message.contains("the directory is being") && UNCERTAIN.iter().any(|part| message.contains(part))

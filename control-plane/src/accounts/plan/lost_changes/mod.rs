@@ -83,10 +83,11 @@ pub async fn has_lost_writes(cx: &Context, copy: &Link, began: Epoch) -> Result<
     let failovers = read::moves::failovers(&view, *account).map_err(transient)?;
     let deposals = failovers.iter().filter(|(from, record)| from == cell && record.epoch >= began);
 
-    // A deposed cell follows no feed, so its position says nothing. It is dismissed once its writes are saved.
+    // A deposed cell has no position in a feed. It is dismissed once its writes are saved.
+    let has_position = follows.is_some() || read_to > Some(0);
     let unsaved = known.clone().filter(|_, entry| !entry.is_lifted);
     let last_loss = losses(&unsaved).map(|(_, at)| at).chain(deposals.map(|(_, record)| record.at)).max();
-    let may_be_deposed = follows.is_none() && last_loss > known.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let may_be_deposed = !has_position && last_loss > known.get(&dismissal(cell)).map(|entry| entry.imposed);
 
     Ok(may_be_deposed || compare(&known, &held, cell, follows.as_ref(), read_to).is_some())
 }

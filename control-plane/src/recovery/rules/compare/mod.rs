@@ -15,7 +15,10 @@ use crate::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch,
-    api::cell::{HeldAccount, HeldBucket},
+    api::{
+        cell::{HeldAccount, HeldBucket},
+        control_plane::AccountState,
+    },
     holdings::{Adder, HoldingsSum},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -41,6 +44,8 @@ pub struct Differences {
     /// Accounts that are missing or out of date in the directory.
     pub accounts: Vec<AdoptedAccount>,
     pub buckets: Vec<AdoptedBucket>,
+    /// Accounts whose deletion or purge has failed since the directory's state.
+    pub undeleted: Vec<AccountId>,
     /// Keys and buckets that the cell no longer has.
     pub gone: Gone,
     /// What two accounts or two cells claim.
@@ -63,7 +68,7 @@ impl Gone {
 impl Differences {
     /// Whether the cell holds something that the directory should have.
     pub fn lacks_any(&self) -> bool {
-        !self.accounts.is_empty() || !self.buckets.is_empty()
+        !self.accounts.is_empty() || !self.buckets.is_empty() || !self.undeleted.is_empty()
     }
 }
 
@@ -222,6 +227,10 @@ fn compare_account(
         held.limits_version > known.limits_version || held.settings_version > known.settings_version || is_later;
     if is_settled(known.state) && (is_newer || !keys.is_empty()) {
         found.accounts.push(adopted(held, keys));
+    }
+    let is_being_deleted = matches!(known.state, AccountState::Purging | AccountState::Deleting);
+    if is_being_deleted && held.epoch == known.epoch && held.settings_version > known.settings_version {
+        found.undeleted.push(id);
     }
     Ok(())
 }

@@ -65,6 +65,19 @@ fn a_directory_that_agrees_has_the_same_sum_and_no_differences() {
 }
 
 #[test]
+fn deletion_is_cancelled_if_the_cell_has_later_settings() {
+    let mut fleet = fleet();
+    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
+    let undeleted = |settings_version| {
+        let held = Held { accounts: vec![HeldAccount { settings_version, ..held(1) }], buckets: Vec::new() };
+        compared(&fleet, &held, &fleet).undeleted
+    };
+
+    assert_eq!(undeleted(0), []);
+    assert_eq!(undeleted(1), [account(1)]);
+}
+
+#[test]
 fn what_only_the_cell_has_is_found_and_what_it_has_lost_too() {
     let mut fleet = fleet();
     claim(&mut fleet, "gone");

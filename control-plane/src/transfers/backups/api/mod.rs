@@ -168,7 +168,7 @@ async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<Stored
     let purged = match read::tombstones::account(&view, id)? {
         _ if read::tombstones::was_deleted_when_lost(&view, id)? => true,
         Some(_) => read::tombstones::purged(&view, id)?.is_some(),
-        None => stored.purged && known.is_none() && lost.is_none(),
+        None => stored.purged && known.is_none(),
     };
     let cell = known.as_ref().map(|known| known.cell.clone());
     let name = known.map(|known| known.display_name).or(lost.map(|lost| lost.display_name));

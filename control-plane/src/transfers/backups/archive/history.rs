@@ -71,6 +71,11 @@ impl Archive {
         Ok(History(files.iter().filter_map(|file| Event::parse(file)).collect()))
     }
 
+    /// The time of the account's last purge.
+    pub async fn purged_at(&self, account: AccountId) -> Result<Option<Timestamp>, BackupError> {
+        Ok(self.history(account).await?.purged())
+    }
+
     /// Adds the events that the target lacks. Only [`Event::Started`] adds an account that has no files there.
     ///
     /// # Errors

@@ -147,7 +147,8 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         last_chain: record.backup.last.map(|last| last.chain),
         progress: cx.backups.start(account),
     };
-    let known = Account { name: known.display_name, epoch: known.epoch, regions: known.regions, at: began };
+    let regions = read::allowed_regions(&cx.directory.local_view(), &known, cx.provisioner.region())?;
+    let known = Account { name: known.display_name, epoch: known.epoch, regions, at: began };
     let ended = tokio::select! {
         biased;
         // The record is still due, and its next turn releases or replaces the follower.

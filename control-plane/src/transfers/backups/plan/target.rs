@@ -2,7 +2,7 @@
 
 use super::propose;
 use crate::{
-    accounts::plan::restrictions,
+    accounts::plan::{lost_changes, restrictions},
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, format::V12, read},
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
-use bulkhead_model::{AccountId, CellId, FleetId, Timestamp};
+use bulkhead_model::{AccountId, CellId, FleetId, Timestamp, restrictions::Subject};
 use bulkhead_replica::Reader;
 use serde::Deserialize;
 
@@ -38,13 +38,14 @@ pub async fn current(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>
     if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
         return Ok(plan.target);
     }
+    let changed = read::backups::target_changed(&view).map_err(DirectoryError::from)?;
     drop(view);
 
     let Some(notes) = cx.cells.held_configuration(cell).await?.notes else { return Ok(plan.target) };
     let noted: NotedTarget = serde_json::from_str(&notes)
         .inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"))
         .unwrap_or_default();
-    let is_later = plan.target.is_none() || plan.since < noted.backup_target_since;
+    let is_later = plan.target.is_none() || changed < noted.backup_target_since;
     Ok(noted.backup_target.filter(|_| is_later).or(plan.target))
 }
 
@@ -100,14 +101,17 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
 }
 
 /// The newest backup in the target, and its position in its cell's feed. A recovered directory may know neither
-/// of it nor of its restrictions, so those are imported.
+/// of it nor of its restrictions, so those are imported. `cell` is about to serve the account.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
     account: AccountId,
+    cell: &CellId,
 ) -> Result<Option<(BackupPoint, Option<u64>)>, BackupError> {
     let archive = Archive::open(target, &cx.env).await?;
     restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
+    close_if_purged(cx, &archive, account, cell).await?;
+
     for (name, _) in archive.chains(account).await?.into_iter().rev() {
         let chain = Chain::load(&archive, account, name).await?;
         if let Some(damage) = &chain.damage {
@@ -119,4 +123,26 @@ pub async fn last_backup(
         }
     }
     Ok(None)
+}
+
+/// Suspends an account whose purge only the target remembers.
+async fn close_if_purged(
+    cx: &Context,
+    archive: &Archive,
+    account: AccountId,
+    cell: &CellId,
+) -> Result<(), BackupError> {
+    let view = cx.directory.view().await?;
+    if !read::is_on_hold(&view)? || read::tombstones::account(&view, account)?.is_some() {
+        return Ok(());
+    }
+    drop(view);
+
+    let Some(purged_at) = archive.purged_at(account).await? else { return Ok(()) };
+    // A restore records a loss.
+    let is_restored = lost_changes::losses(&cx.cells.restrictions(cell, account).await?).any(|(_, at)| at > purged_at);
+    if !is_restored {
+        restrictions::impose(&cx.directory, account, vec![Subject::Deletion], purged_at).await?;
+    }
+    Ok(())
 }

@@ -34,7 +34,7 @@ pub(super) async fn compare(
     let copied_to = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?.read_to;
     // A standby that is waiting for its rebuild has a position in the feed of an earlier cell.
     let is_comparable = cx.cells.source_of_copy(to, account).await?.is_none_or(|source| source == *home);
-    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account, to))).await;
     let (last, finding) = match (stored, recorded) {
         (Ok(Ok(Some((last, backed_up_to)))), _) => {
             if last.cell != *home || is_comparable && backed_up_to <= copied_to {

@@ -161,12 +161,8 @@ fn refuses(
     (cell, record): (&CellId, &Cell),
 ) -> Result<Option<String>, StoreError> {
     let own = cx.provisioner.region();
-    let (region, home) = (record.region(own), read::cell(view, &account.cell)?);
-    let is_allowed = match account.regions.as_slice() {
-        [] => home.is_some_and(|home| home.region(own) == region),
-        regions => regions.iter().any(|allowed| allowed == region),
-    };
-    if !is_allowed {
+    let region = record.region(own);
+    if !read::allowed_regions(view, account, own)?.iter().any(|allowed| allowed == region) {
         return Ok(Some(format!("it is in {region}, which is not an allowed region for the account")));
     }
     let copy = read::moves::copy(view, id, cell)?;

@@ -1,7 +1,10 @@
 //! `/v1/accounts/{account}/unsent`: lists, downloads, merges and abandons the writes that had not reached the standby before a failover.
 
 use crate::{
-    accounts::plan::unsent::{failed, home, link, page},
+    accounts::plan::{
+        lost_changes,
+        unsent::{failed, home, link, page},
+    },
     context::Context,
     directory::{read, record::moves::Phase},
     http::{
@@ -83,6 +86,7 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     let Presence::Fenced { epoch } = old.status().await.map_err(failed)?.presence else {
         return Err(Failure::conflict(format!("cell {cell} has not been fenced yet; try again in a minute")));
     };
+    let started_at = cx.env.clock.wall();
     let known = LastFailover::read(&cx.directory.view().await?, account, &cell, epoch)?;
     let mut pass = known.rescue(&old, &home);
     let mut unlisted = 0;
@@ -96,6 +100,7 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     }
     if !versions.is_empty() {
         tracing::warn!(%account, %cell, versions = versions.len() + unlisted, "an operator is abandoning unsent versions");
+        lost_changes::dismiss(&cx, account, &cell, started_at).await?;
         old.order(Order::Keep { epoch }, Terms::default()).await.map_err(failed)?;
     }
     Ok(Json(Abandoned { versions, unlisted }))

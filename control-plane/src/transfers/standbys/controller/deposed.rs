@@ -106,7 +106,8 @@ pub(super) async fn depose(
         if is_fenced && cx.cells.addresses(&old.cell).map_err(transient)?.is_some() {
             restrictions::record_rescue(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
         }
-        if !is_purged {
+        // A cell that already had a copy was not searched. That copy is compared before it is rebuilt.
+        if is_fenced && !is_purged {
             lost_changes::dismiss(cx, old.account, &old.cell, started_at).await.map_err(transient)?;
         }
         if is_fenced {

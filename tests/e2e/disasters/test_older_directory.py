@@ -1,0 +1,199 @@
+"""An operator's decisions survive a directory that goes back in time."""
+
+from pathlib import Path
+
+import pytest
+from support.disasters import (
+    back_up,
+    health,
+    is_in_index,
+    recover_directory,
+    recover_directory_on_hold,
+    recover_from_third_node,
+    snapshot,
+    stop_third_node,
+)
+from support.errors import DENIED, outcome
+from support.fleet import FAR, Account, moment, one_cell, read, wait
+from support.policies import allow, policy
+from support.unsent import fail_over
+
+pytestmark = pytest.mark.release
+
+
+def write(account, key="k"):
+    wait("the write", lambda: account.s3.put_object(Bucket="data", Key=key, Body=b"body"))
+
+
+def assert_no_purge_is_pending(fleet, account):
+    shown = fleet.json("account", "show", account.id)
+    assert shown["state"] in ("active", "suspended"), f"{shown}\n{health(fleet)}"
+
+
+@one_cell
+def test_undeletion_that_only_the_old_cell_knows_cancels_the_purge(fleet, account):
+    account.bucket("data")
+    fleet.standby(account)
+    fleet.run("account", "delete", account.id, "--purge", "--yes")
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.run("account", "undelete", account.id)
+    write(account)
+    fleet.nodes("kill", "c1")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    fleet.nodes("start", "c1")
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    fleet.caught_up()
+
+    assert_no_purge_is_pending(fleet, account)
+
+
+@one_cell
+def test_account_that_was_restored_after_its_deletion_is_not_purged_again(fleet, account):
+    account.bucket("data")
+    back_up(fleet, account)
+    fleet.run("account", "delete", account.id, "--purge", "--yes")
+    older = snapshot(fleet)
+    # This stands for the end of the waiting period.
+    fleet.purge(account)
+    fleet.run("backup", "restore", account.id, "--yes")
+    write(account)
+
+    recover_directory(fleet, older)
+
+    assert_no_purge_is_pending(fleet, account)
+
+
+@one_cell
+def test_replicas_stay_in_the_allowed_region_after_a_recovery_from_the_cells(fleet, account):
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    abroad = Account(fleet, fleet.json("account", "create", "--name", "far", "--email", "far@example.org", "--region", FAR))
+    wait("the account's key", abroad.s3.list_buckets)
+    account.bucket("data", versions=True)
+    abroad.bucket("mirror", versions=True)
+    grant = allow("s3:Replicate*", "arn:aws:s3:::mirror/*", Principal={"AWS": account.id})
+    abroad.s3.put_bucket_policy(Bucket="mirror", Policy=policy(grant))
+    account.replicate("data", "mirror")
+
+    def replicate(key):
+        write(account, key)
+        wait("the attempt", lambda: account.s3.head_object(Bucket="data", Key=key)["ReplicationStatus"] != "PENDING")
+        return read(abroad.s3, "mirror", key)
+
+    assert replicate("before") == "NoSuchKey"
+
+    recover_directory(fleet, "--from-cells")
+
+    assert replicate("after") == "NoSuchKey", f"{fleet.json('account', 'show', account.id)}\n{health(fleet)}"
+
+
+def test_restore_of_a_cell_skips_an_account_whose_purge_is_in_the_backup_target(fleet, account):
+    home = account.cell()
+    account.bucket("data")
+    write(account)
+    back_up(fleet, account)
+    older = snapshot(fleet)
+    fleet.purge(account)
+    wait("the purge in the target", lambda: any(Path(fleet.backups).rglob("purged.*")))
+    fleet.nodes("kill", home)
+    recover_directory_on_hold(fleet, older)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes"))
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+
+    report = fleet.run("backup", "restore", "--cell", home, "--yes", check=False).output
+
+    assert account.id in report
+    assert not fleet.has(account), f"{report}\nThe old key reads {read(account.s3, 'data', 'k')}\n{health(fleet)}"
+
+
+@one_cell
+def test_older_directory_does_not_shorten_the_retention_of_backups(fleet, account):
+    account.bucket("data")
+    fleet.backup_target()
+    target = ("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0, "--full-days", 0)
+    fleet.run(*target, "--keep-days", 0)
+    older = snapshot(fleet)
+    fleet.run(*target, "--keep-days", 365)
+    write(account)
+    back_up(fleet, account)
+    before = moment()
+    moment()
+    account.s3.put_object(Bucket="data", Key="k", Body=b"damage")
+    wait("the cell's note of the retention", lambda: is_in_index(fleet, "c1", '"keep_days":365'))
+
+    recover_directory(fleet, older)
+    back_up(fleet, account)
+
+    done = fleet.run("backup", "restore", account.id, "--bucket", "data", "--at", before, "--yes", check=False)
+    assert read(account.s3, "data", "k") == b"body", f"{done.output}\n{fleet.run('backup', 'list').output}\n{health(fleet)}"
+
+
+@one_cell
+def test_token_that_the_revoked_initial_one_creates_during_a_recovery_is_deleted(fleet):
+    token = Path(fleet.dir, "own.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "own", "--role", "admin")["token"])
+    own = ("--token-file", token)
+    older = snapshot(fleet)
+    fleet.run(*own, "token", "revoke", "admin")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    fleet.nodes("kill", "c1")
+    fleet.lose_directory()
+    fleet.fails(*own, "control-plane", "recover", older, "--wait", 1)
+    wait("the snapshot", lambda: fleet.run("token", "create", "--name", "new", "--role", "admin"))
+
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json(*own, "control-plane", "recovery")["whole"])
+    fleet.fails("token", "list")
+    [conflict] = fleet.json(*own, "control-plane", "recovery")["conflicts"]
+    assert "token admin made 1 change after its revocation" in conflict
+    assert [one["name"] for one in fleet.json(*own, "token", "list")] == ["own"], fleet.run(*own, "health", check=False).output
+
+
+@one_cell
+def test_timers_are_paused_if_only_a_backup_remembers_a_failover(fleet, account):
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    account.bucket("data")
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": [rule]})
+    kms = account.client("kms")
+    kms.schedule_key_deletion(KeyId=kms.create_key()["KeyMetadata"]["KeyId"], PendingWindowInDays=7)
+    fleet.standby(account)
+    back_up(fleet, account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c1")
+    fail_over(fleet, account, "c3")
+    back_up(fleet, account)
+    fleet.nodes("kill", "c3")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c1")
+
+    recover_directory_on_hold(fleet, older)
+
+    wait("the warning", lambda: f"account timers {account.id}" in health(fleet))
+    report = fleet.run("account", "timers", account.id).output
+    assert "lifecycle rules are paused" in report and "deletions are paused" in report
+
+
+def test_purge_that_only_the_backup_target_knows_survives_a_cell_recovery(fleet, account):
+    home = account.cell()
+    account.bucket("data")
+    back_up(fleet, account)
+    older = snapshot(fleet)
+    stop_third_node(fleet, home)
+    write(account)
+    fleet.purge(account)
+    wait("the purge in the target", lambda: any(Path(fleet.backups).rglob("purged.*")))
+    fleet.run("node", "kill", f"{home}-1", f"{home}-2")
+    recover_directory_on_hold(fleet, older)
+
+    recover_from_third_node(fleet, home)
+
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+    wait("the suspension", lambda: outcome(account.s3.list_buckets) == DENIED)
