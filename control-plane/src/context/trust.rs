@@ -22,7 +22,7 @@ struct State {
     /// What the comparison waits for, and what it could not settle.
     waits: Vec<String>,
     conflicts: Vec<String>,
-    /// Conflicts that a later comparison would not find again.
+    /// Changes by revoked tokens. A later comparison would not find them again.
     warnings: BTreeSet<String>,
     /// Nodes whose addresses an operator has given to this process.
     named: Vec<CellAt>,
@@ -73,7 +73,7 @@ impl Trust {
         self.state.lock().waits.clone()
     }
 
-    /// What the recovery has left for an operator to resolve.
+    /// The conflicts that an operator must resolve: names that two accounts claim, and changes by revoked tokens.
     pub fn conflicts(&self) -> Vec<String> {
         let state = self.state.lock();
         state.warnings.iter().chain(&state.conflicts).cloned().collect()

@@ -92,7 +92,7 @@ pub async fn has_lost_writes(cx: &Context, copy: &Link, began: Epoch) -> Result<
     Ok(may_be_deposed || compare(&known, &held, cell, follows.as_ref(), read_to).is_some())
 }
 
-/// What a copy knows about its own past.
+/// A copy's restrictions, the cell that it follows, and its position in that cell's feed.
 struct CopyHistory {
     held: Restrictions,
     follows: Option<CellId>,
