@@ -30,12 +30,10 @@ JOBS ?= $(if $(K),0,5)
 # Without cached bytecode, each worker would compile pytest and all tests again.
 PYTEST := env -u PYTHONDONTWRITEBYTECODE BULKHEAD_BIN_DIR=$(abspath $(CARGO_TARGET_DIR)/test/debug) $(HOME)/.cache/bulkhead/clients/bin/pytest -n $(JOBS) --maxschedchunk 1
 STAGE = .ci/timed $(CARGO_TARGET_DIR)/stages.csv $@
-# The variables that `cargo clippy -- -D warnings` sets. With them, `cargo doc` reuses the crates that clippy has checked.
-CLIPPY_ENV = RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-driver" CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 
 .DEFAULT_GOAL := help
 .PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-coding bench-transfers bench-dedup bench-disks bench-fleet certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
-.PHONY: e2e test-rust test-background test-build needs-clients verify-rust verify-scripts release-package release-e2e release-sim release-drills
+.PHONY: e2e test-rust test-background test-build needs-clients needs-all-clients verify-code verify-rust verify-docs verify-scripts release-package release-e2e release-sim release-drills
 
 help: ## list all commands
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 15
@@ -74,13 +72,13 @@ test-console: test-build needs-clients ## test the web console in Chromium; part
 test-package: test-build needs-clients ## test each installation method on a clean system; part of e2e; needs root
 	@$(PYTEST) tests/e2e/package -m 'not release'
 
-release-check: ## run what CI leaves out: all of the following five targets, which take several hours
-	@$(MAKE) --jobs 1 --keep-going release-package release-e2e release-sim release-drills mutants
+release-check: ## run what CI leaves out: rustdoc and the following five targets, which take several hours
+	@$(MAKE) --jobs 1 --keep-going verify-docs release-package release-e2e release-sim release-drills mutants
 
-release-package: package test-build needs-clients ## test the optimised package with each installation method, and on three and nine hosts
+release-package: package test-build needs-all-clients ## test the optimised package with each installation method, and on three and nine hosts
 	@BULKHEAD_PACKAGE_DIR=$(abspath $(CARGO_TARGET_DIR)/package) $(PYTEST) tests/e2e/package
 
-release-e2e: test-build needs-clients ## run the long end-to-end tests, the client tests through a cell endpoint, and all variants of the console tests
+release-e2e: test-build needs-all-clients ## run the long end-to-end tests, the client tests through a cell endpoint, and all variants of the console tests
 	@$(PYTEST) tests/e2e --ignore tests/e2e/package -m release
 	@CELL_ENDPOINT=1 $(PYTEST) tests/e2e -m 'any_endpoint'
 	@ALL_VARIANTS=1 $(PYTEST) tests/e2e/console/test_browser.py
@@ -93,13 +91,18 @@ release-drills: chaos crash partition corrupt wipe runbooks ## run the fault dri
 mutants: needs ## compile the bugs of tests/mutants/list into a copy of the tree; the named test must catch each
 	@tests/mutants/run
 
-verify: verify-rust verify-scripts terraform ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
+verify: verify-code verify-docs ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
+
+# The part that CI runs.
+verify-code: verify-rust verify-scripts terraform
 
 # With the lowest priority, these use only the CPU time that tests leave.
 verify-rust: needs
 	@$(STAGE)-format cargo fmt --all --check
 	@$(STAGE)-clippy chrt --idle 0 cargo clippy --quiet --profile test --workspace --all-targets -- -D warnings
-	@$(CLIPPY_ENV) RUSTDOC=$(CURDIR)/.ci/rustdoc $(STAGE)-doc chrt --idle 0 cargo doc --quiet --profile test --workspace --no-deps --document-private-items
+
+verify-docs: needs
+	@RUSTDOCFLAGS='-D warnings' $(STAGE) cargo doc --quiet --profile test --workspace --no-deps --document-private-items
 
 verify-scripts:
 	@for check in python javascript deny alerts; do $(STAGE)-$$check .ci/no-skips .ci/$$check || exit 1; done
@@ -232,8 +235,12 @@ needs:
 	@$(STAGE) .ci/needs
 	@$(STAGE)-rocksdb .ci/rocksdb
 
+# K can select a release test.
 needs-clients:
-	@$(STAGE) .ci/needs clients
+	@$(STAGE) .ci/needs clients $(if $(K),all)
+
+needs-all-clients:
+	@$(STAGE) .ci/needs clients all
 
 build: needs
 	@$(STAGE) .ci/build --workspace --bins

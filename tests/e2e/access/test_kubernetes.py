@@ -20,7 +20,8 @@ from support.fleet import DEADLINE_SECONDS, code, reserve_ports, wait
 from support.identities import allow_identity_providers
 from support.tools import CLIENTS, require, run_tool
 
-pytestmark = pytest.mark.any_endpoint
+# In CI, test_web_identity.py assumes a role with the token of a pod.
+pytestmark = [pytest.mark.release, pytest.mark.any_endpoint]
 
 PROGRAMS = {"etcd": CLIENTS / "etcd/bin/etcd", "kube-apiserver": CLIENTS / "kubernetes-server/bin/kube-apiserver"}
 AUDIENCE, SUBJECT = "sts.amazonaws.com", "system:serviceaccount:shop:web"

@@ -33,6 +33,8 @@ def alias(bucket, at):
     return f"{bucket}-{at.lower().replace('-', '').replace(':', '')}-s3alias"
 
 
+# In CI, the tests of the cell's index and the fleet simulation move undo logs.
+@pytest.mark.release
 def test_the_undo_log_follows_its_account_until_a_forced_failover(fleet):
     account = fleet.account("tenant")
     s3, iam = account.s3, account.client("iam")

@@ -17,6 +17,8 @@ def test_accounts_are_placed_in_both_cells(fleet, account):
     second.bucket("second")
 
 
+# In CI, the control plane's tests stamp a cell when headroom is short, and the test on three hosts certifies one.
+@pytest.mark.release
 @pytest.mark.alone
 @pytest.mark.unstarted
 def test_new_cell_is_stamped_and_certified_before_accounts_are_refused(fleet):

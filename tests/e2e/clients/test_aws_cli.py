@@ -38,6 +38,8 @@ def test_aws_cli_copies_small_and_large_objects_up_and_down(account, scratch):
     assert checksum(scratch / "moved") == checksum(large)
 
 
+# In CI, the guide to clients syncs a directory.
+@pytest.mark.release
 def test_aws_cli_syncs_lists_and_removes_small_files(account, scratch):
     source = write_tree(scratch / "source", 120)
     account.bucket("aws-syncs")

@@ -18,6 +18,8 @@ def init_restic(account, bucket):
     return restic
 
 
+# In CI, the guide to clients backs up and restores with restic.
+@pytest.mark.release
 @pytest.mark.shared
 @pytest.mark.any_endpoint
 def test_restic_backs_up_checks_and_restores(account, scratch):

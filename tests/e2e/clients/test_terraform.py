@@ -46,6 +46,8 @@ def test_terraform_keeps_its_state(account, scratch):
     assert reader("output", "-raw", "kept").stdout == "a value"
 
 
+# In CI, the guide to clients creates a bucket with Terraform.
+@pytest.mark.release
 @pytest.mark.shared
 def test_terraform_creates_and_destroys_buckets(account, scratch):
     apply_and_destroy(account, scratch, "buckets.tf")

@@ -58,7 +58,7 @@ journey("buckets are created, filtered and deleted", async (page) => {
   await assert.rejects(root.s3.headBucket({ Bucket: "drafts" }), { name: "NotFound" });
 });
 
-journey("a partly failed or repeated bucket creation is not reported as a success", async (page) => {
+journey.variant("a partly failed or repeated bucket creation is not reported as a success", async (page) => {
   const root = await fleet.account();
   await signIn(page, await root.user("creator", { Effect: "Allow", Action: "s3:CreateBucket", Resource: "*" }));
   for (const outcome of ["was created, but enabling versioning failed", "already has a bucket named"]) {
@@ -132,7 +132,7 @@ journey("unusual keys are shown as text, downloaded and deleted", async (page) =
   await see(page, 'A browser cannot request the key ".."');
 });
 
-journey("a user who may read one prefix can use it", async (page) => {
+journey.variant("a user who may read one prefix can use it", async (page) => {
   const root = await fleet.account();
   await root.bucket("shared", { "reports/2026/Sales.txt": "rising", "reports/notes.txt": "", "private/x": "secret" });
   const Condition = { StringLike: { "s3:prefix": "reports/*" } };
@@ -170,7 +170,7 @@ journey("a user who may read one prefix can use it", async (page) => {
   await seeRows(page, ["2026/Sales.txt"]);
 });
 
-journey("a large folder is listed, searched and deleted in bounded steps", async (page) => {
+journey.variant("a large folder is listed, searched and deleted in bounded steps", async (page) => {
   const root = await fleet.account(undefined, ...HIGH_LIMITS);
   await root.bucket("large");
   await fillBucket(root, "large", 10_050, (i) => `runs/${numbered(i)}/out`);
@@ -214,7 +214,7 @@ journey("a large folder is listed, searched and deleted in bounded steps", async
   await see(page.getByRole("alert"), "No response arrived");
 });
 
-journey("files are managed with the keyboard alone", async (page) => {
+journey.variant("files are managed with the keyboard alone", async (page) => {
   const root = await fleet.account();
   await root.bucket("keyboard");
   async function activate(role, name, key = "Enter") {

@@ -51,7 +51,7 @@ journey("a deleted file is restored but never replaces a newer one", async (page
   assert.equal(await readText(root, Bucket, "scans/2026/b.txt"), "b");
 });
 
-journey("a file behind delete markers is restored without an undo log", async (page) => {
+journey.variant("a file behind delete markers is restored without an undo log", async (page) => {
   const root = await accountWithUndoLog();
   const file = { Bucket: "versioned", Key: "old/notes.txt" };
   await root.bucket("versioned", { [file.Key]: "first", "kept.txt": "kept" });
@@ -122,7 +122,7 @@ journey("a folder is compared with its past and restored", async (page) => {
   await see(page, "outside the undo log");
 });
 
-journey("a long folder is compared page by page and its restore can be stopped", async (page) => {
+journey.variant("a long folder is compared page by page and its restore can be stopped", async (page) => {
   const root = await accountWithUndoLog();
   const Bucket = "many";
   // JavaScript and S3 sort the last two keys in opposite orders.
@@ -153,7 +153,7 @@ journey("a long folder is compared page by page and its restore can be stopped",
   assert.ok(stops.length < 150 && stops[0] > -7 * 86_400_000);
 });
 
-journey("whole and multipart restores keep the properties of a file", async (page) => {
+journey.variant("whole and multipart restores keep the properties of a file", async (page) => {
   const root = await accountWithUndoLog();
   const Bucket = "vault";
   await root.bucket(Bucket);

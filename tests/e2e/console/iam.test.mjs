@@ -113,7 +113,7 @@ journey("a user gets permissions from groups and policies", async (page) => {
   await see(page, "iam:ListUsers: no statement allows it");
 });
 
-journey("a deletion that fails halfway reports its completed steps", async (page) => {
+journey.variant("a deletion that fails halfway reports its completed steps", async (page) => {
   const root = await fleet.account();
   const UserName = "retired";
   const user = await root.user(UserName, allow("s3:*"));

@@ -80,7 +80,7 @@ journey("a tenant signs in from a terminal and uses the AWS CLI", async (page) =
   await assert.rejects(laptop.run(`aws ${endpoint} s3 ls`), /InvalidToken/);
 });
 
-journey("credentials are renewed once for all callers, while the provider agrees", async (page) => {
+journey.variant("credentials are renewed once for all callers, while the provider agrees", async (page) => {
   const [root, laptop] = [await fleet.account(), await Laptop.create(page)];
   await provider.trust(root, { reader: "analysts" });
   provider.users.contractor = ["analysts"];

@@ -202,7 +202,7 @@ journey("a reader of one prefix opens a file and shares it beyond the session", 
   await until("the end of the link", async () => [400, 403].includes((await fetch(link)).status));
 });
 
-journey("removing a delete marker spares a file that has taken its version ID", async (page) => {
+journey.variant("removing a delete marker spares a file that has taken its version ID", async (page) => {
   const root = await fleet.account();
   const [Bucket, Key] = ["suspended", "notes.txt"];
   const setVersioning = (Status) => root.s3.putBucketVersioning({ Bucket, VersioningConfiguration: { Status } });

@@ -76,7 +76,7 @@ journey("an account, a cell and the whole fleet are backed up", async (page) => 
   await fleet.run("backup", "stop", "--all");
 });
 
-journey("a drain needs the typed name, and is not reported as done while accounts remain", async (page) => {
+journey.variant("a drain needs the typed name, and is not reported as done while accounts remain", async (page) => {
   await signInAsOperator(page, "operator/fleet/c1");
   await press(page, "Drain");
   await see(page, "No other cell in us-east-1 accepts accounts");

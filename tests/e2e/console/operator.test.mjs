@@ -63,7 +63,7 @@ journey("the fleet leads to a cell with its nodes, disks, noisiest accounts and 
   await checkPage(page, "operator-budgets");
 });
 
-journey("among 500 cells, a silent one comes first, and no request is made per cell", async (page) => {
+journey.variant("among 500 cells, a silent one comes first, and no request is made per cell", async (page) => {
   const [report, [record]] = [await fleet.json("fleet"), await fleet.json("cell", "list")];
   const multiply = (one) => Array.from({ length: 500 }, (_, i) => ({ ...one, cell: `x${i + 1}` }));
   const cells = multiply({ ...report.cells[0], ready: 3, build: "1", down: null });
@@ -105,7 +105,7 @@ journey("a new account matches the one that the displayed command creates", asyn
   assert.ok(!kept.includes(secret));
 });
 
-journey("submitting again after a lost response does not repeat the change", async (page) => {
+journey.variant("submitting again after a lost response does not repeat the change", async (page) => {
   await signInAsOperator(page, "operator/accounts");
   await press(page, "Create account");
   await fillIn(page, { Name: "retried", "Email address": "retried@example.org" });
@@ -171,7 +171,7 @@ async function allPages(page, table, column) {
   }
 }
 
-journey("accounts and both audit logs are searched and paged without gaps", async (page) => {
+journey.variant("accounts and both audit logs are searched and paged without gaps", async (page) => {
   const root = await fleet.account();
   const names = Array.from({ length: 27 }, (_, i) => `Batch-${i}`);
   for (const name of names) {
@@ -217,7 +217,7 @@ journey("a read-only operator sees the actions disabled", async (page) => {
   }
 });
 
-journey("every runbook is shown in full and without Markdown syntax", async (page) => {
+journey.variant("every runbook is shown in full and without Markdown syntax", async (page) => {
   const source = await readFile(new URL("../../../docs/operators/runbooks.md", import.meta.url), "utf8");
   const visible = source.replace(/<!--.*?-->|\]\(.*?\)|```\w*/gs, "");
   const letters = (text) => text.replace(/[^a-z]/gi, "");

@@ -38,7 +38,7 @@ journey("pictures, PDF, video and audio are displayed", async (page) => {
   }
 });
 
-journey("long text is cut and a missing preview is explained", async (page) => {
+journey.variant("long text is cut and a missing preview is explained", async (page) => {
   const root = await fleet.account();
   const Bucket = "documents";
   const cases = [

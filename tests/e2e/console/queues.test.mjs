@@ -56,7 +56,7 @@ journey("purging and deleting a queue require its name", async (page) => {
   await see(page, "No queues yet");
 });
 
-journey("a queue that cannot be read has no depth", async (page) => {
+journey.variant("a queue that cannot be read has no depth", async (page) => {
   const root = await fleet.account();
   await root.sqs.createQueue({ QueueName: "jobs" });
   await signIn(

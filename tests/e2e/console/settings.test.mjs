@@ -99,7 +99,7 @@ journey("lifecycle rules are described and keep the fields that the form lacks",
   assert.equal(saved.TransitionDefaultMinimumObjectSize, "varies_by_storage_class");
 });
 
-journey("a setting is not saved after a concurrent change or a failed read", async (page) => {
+journey.variant("a setting is not saved after a concurrent change or a failed read", async (page) => {
   const Bucket = "shared";
   await root.bucket(Bucket);
   const user = await root.user("editor", allow("s3:*"));
@@ -119,7 +119,7 @@ journey("a setting is not saved after a concurrent change or a failed read", asy
   assert.deepEqual(await getRules(Bucket), [expiring("theirs")]);
 });
 
-journey("paused lifecycle rules resume only on request", async (page) => {
+journey.variant("paused lifecycle rules resume only on request", async (page) => {
   const Bucket = "rewound";
   const rules = [expiring("kept"), expiring("removed")];
   await root.bucket(Bucket);

@@ -30,7 +30,7 @@ journey("the first page needs under 300 KiB and no other server", async (page) =
   assert.deepEqual([...new Set(loaded.map(({ name }) => new URL(name).origin))], [fleet.consoleUrl]);
 });
 
-journey("lists show that they are loading and report errors", async (page) => {
+journey.variant("lists show that they are loading and report errors", async (page) => {
   const root = await fleet.account();
   await root.bucket("states", { a: "text" });
   await signIn(page, root);
@@ -58,7 +58,7 @@ journey("lists show that they are loading and report errors", async (page) => {
   await see(page, "No queues yet");
 });
 
-journey("a refresh waits for a click, but selected text does not stop it for good", async (page) => {
+journey.variant("a refresh waits for a click, but selected text does not stop it for good", async (page) => {
   await page.goto("/");
   await see(page, "Access key ID");
   await page.clock.setFixedTime(Date.now());

@@ -84,7 +84,7 @@ journey("keys and tokens are exchanged for sessions and never stored", async (pa
   assert.ok(!JSON.stringify(requests).includes(root.secretAccessKey), "the secret was sent");
 });
 
-journey("sign-in adapts to a console without operators and to an older cell", async (page) => {
+journey.variant("sign-in adapts to a console without operators and to an older cell", async (page) => {
   await page.route("/api/config", (route) =>
     route.fulfill({ json: { s3_url: fleet.s3Url, operators: false, providers: [] } }),
   );
@@ -182,7 +182,7 @@ journey("a response that does not match the sign-in is rejected", async (page) =
   await see(page, "was not started in this tab");
 });
 
-journey("after a session ends, signing in returns to the same page", async (page) => {
+journey.variant("after a session ends, signing in returns to the same page", async (page) => {
   const user = await root.user("reader", { Effect: "Allow", Action: "s3:*", Resource: "*" });
   await signIn(page, user);
   await see(page, "reports");
@@ -255,7 +255,7 @@ journey("the link from dev up signs in, and asks first if that could mislead", a
   await see(page.locator(".sidebar"), tenant.account);
 });
 
-journey("tenants sign in and work while the control plane is stopped", async (page) => {
+journey.variant("tenants sign in and work while the control plane is stopped", async (page) => {
   const link = await newLink();
   await fleet.run("node", "stop", "control-plane-1");
   const methods = {

@@ -5,7 +5,7 @@ SCREENSHOTS=DIR      saves a picture of each page that is checked, and of each f
 FROM_TREE=1          serves scripts and styles from console/web, so that changes need no build
 DEADLINE_SECONDS=N   sets how long a step may wait
 CHROMIUM=PROGRAM     selects the browser
-ALL_VARIANTS=1       also runs axe on the phone layout of every page, and previews every combination of name and type
+ALL_VARIANTS=1       also runs the further journeys of each page, axe on every phone layout, and every kind of preview
 """
 
 import os

@@ -123,7 +123,7 @@ journey("an upload resumes after a network failure and an expired session", asyn
   assert.ok(!(await warnsOnLeaving(page)));
 });
 
-journey("after a reload only matching parts of the user's own upload are reused", async (page) => {
+journey.variant("after a reload only matching parts of the user's own upload are reused", async (page) => {
   const root = await fleet.account();
   await root.bucket("reloaded");
   const other = await root.s3.createMultipartUpload({
@@ -157,7 +157,7 @@ journey("after a reload only matching parts of the user's own upload are reused"
   assert.deepEqual(await unfinished(root, "reloaded"), []);
 });
 
-journey("a user who may only write can upload, pause and cancel over plain HTTP", async (page) => {
+journey.variant("a user who may only write can upload, pause and cancel over plain HTTP", async (page) => {
   const root = await fleet.account();
   await root.bucket("inbox", { "taken.bin": "old" });
   const sender = await root.user("sender", { Effect: "Allow", Action: "s3:PutObject", Resource: "arn:aws:s3:::*.bin" });
@@ -192,7 +192,7 @@ journey("a user who may only write can upload, pause and cancel over plain HTTP"
   assert.deepEqual(await keysOf(root, "inbox"), ["taken.bin"]);
 });
 
-journey("an upload whose response is lost is not mistaken for a conflict", async (page) => {
+journey.variant("an upload whose response is lost is not mistaken for a conflict", async (page) => {
   const root = await fleet.account();
   await root.bucket("lossy", { "other.txt": "old" });
   await signIn(page, root, "buckets/lossy");

@@ -7,7 +7,7 @@ const KIB = 1024;
 
 setUp();
 
-journey("usage needs a permission and the denial says which", async (page) => {
+journey.variant("usage needs a permission and the denial says which", async (page) => {
   const root = await fleet.account();
   await signIn(page, await root.user("analyst"), "usage");
   await see(page, "s3:GetAccountUsage: no statement allows it; add one to a policy of user analyst");

@@ -198,6 +198,8 @@ def accounts_share_nothing(owner, other):
     assert read(other.s3, "theirs", "k") == read(other.s3, "copies", "k") == body
 
 
+# In CI, the simulations copy objects and ranges, and recount the shared blobs.
+@pytest.mark.release
 @steady
 def test_copies_share_bytes_within_an_account(fleet):
     owner, other = neighbours(fleet)

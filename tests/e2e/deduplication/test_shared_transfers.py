@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from support import dedup
 from support.fleet import DEADLINE_SECONDS, blueprint, moment, read, wait
 from support.objects import Objects, data, place
@@ -39,6 +40,8 @@ def fill(objects):
     return upload
 
 
+# In CI, the simulations recount shared blobs after every kind of transfer.
+@pytest.mark.release
 @blueprint(gets_per_second=100_000)
 def test_sharing_survives_every_transfer_and_all_space_returns(fleet):
     account = fleet.account("tenant")

@@ -2,6 +2,7 @@
 
 import os
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, compliance, read, wait
 
 
@@ -30,6 +31,8 @@ def standby_states(fleet, account):
     }
 
 
+# In CI, the control plane's tests and the fleet simulation combine failovers with older directories.
+@pytest.mark.release
 def test_a_failover_after_an_older_directory_keeps_newer_buckets_and_moved_accounts(fleet):
     stayed, moved = fleet.account("stayed"), fleet.account("moved")
     for account, cell in ((stayed, "c2"), (moved, "c1")):

@@ -1,5 +1,6 @@
 """Encryption at rest: the contents of a cell's disks, and its root keys."""
 
+import pytest
 from support.fleet import blueprint, one_cell
 
 pytestmark = blueprint(checkpoint_log_bytes=1 << 20, scrub_seconds=60)
@@ -12,6 +13,8 @@ def test_no_file_contains_plaintext_after_a_compaction_and_a_crash(fleet):
     fleet.script("at_rest", "marks")
 
 
+# In CI, test_root_keys.py and the guide to root keys rotate the root key.
+@pytest.mark.release
 def test_no_request_fails_while_the_root_key_is_rotated(fleet):
     fleet.script("at_rest", "rotation")
 

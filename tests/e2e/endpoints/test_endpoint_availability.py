@@ -6,6 +6,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from support.cell_endpoints import Node
 from support.errors import DENIED, outcome
 from support.fleet import read, wait
@@ -22,6 +23,8 @@ def overwrite(clients, key, size, versions, done):
             assert s3.get_object(Bucket="near", Key=key)["Body"].read() == body, f"{key} is stale"
 
 
+# In CI, the fleet simulation uses the old cell's endpoint during a move.
+@pytest.mark.release
 def test_a_client_of_the_old_cell_sees_no_error_or_stale_data_during_a_move(fleet):
     near = fleet.account("near")
     near.bucket("near", versions=True)

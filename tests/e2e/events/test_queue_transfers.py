@@ -6,6 +6,7 @@ import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from botocore.exceptions import ClientError
 from support.fleet import DEADLINE_SECONDS, wait
 from support.signals import problems
@@ -75,6 +76,8 @@ def move_while_busy(fleet, account, queue):
     return sent
 
 
+# In CI, test_queues.py moves messages with their receipts.
+@pytest.mark.release
 def test_messages_and_receipts_follow_an_account_without_buckets(fleet):
     account = fleet.account("a")
     queue, busy, home = Queue(account, "work"), Queue(account, "busy"), account.cell()

@@ -36,12 +36,16 @@ def test_router_and_control_plane_start_after_a_power_cut(fleet):
     power_cuts(fleet, "--outside-cells --rounds 12")
 
 
+# In CI, the simulation crashes nodes between disk operations, and the power cuts below restart real ones.
+@pytest.mark.release
 @pytest.mark.unstarted
 def test_acknowledged_objects_survive_crashes_at_named_points(fleet):
     # Only every third round uses a named point.
     drill(fleet, "crash --private-cluster --rounds 3")
 
 
+# In CI, the simulation partitions a cell.
+@pytest.mark.release
 @pytest.mark.unstarted
 def test_acknowledged_objects_survive_partitions(fleet):
     drill(fleet, "partition --private-cluster --rounds 1")

@@ -1,5 +1,6 @@
 """The last copy of an account is never deleted automatically, and the copy that a move leaves can serve the account."""
 
+import pytest
 from botocore.exceptions import ClientError
 from support.fleet import DEADLINE_SECONDS, code, compliance, read, wait
 
@@ -146,6 +147,8 @@ def test_a_standby_that_is_newer_than_the_restored_backup_is_kept(fleet):
     account.assert_holds("data", bodies)
 
 
+# In CI, another test compares a standby with a restored backup in the same way.
+@pytest.mark.release
 def test_a_kept_copy_that_is_newer_than_the_restored_backup_survives_a_move_and_a_drain(fleet):
     account = account_in(fleet, "team", "c1")
     fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev")

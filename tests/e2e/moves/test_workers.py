@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, FAR, NEAR, read, wait
 
 # The control plane stays down for at least this long.
@@ -28,6 +29,8 @@ def workers(fleet):
     return {worker["name"]: "down" if worker["down_since"] else "running" for worker in fleet.json("worker", "list")}
 
 
+# In CI, the fleet simulation runs workers without the control plane.
+@pytest.mark.release
 def test_standbys_replication_and_a_running_backup_continue_without_the_control_plane(fleet):
     account = fleet.account("a")
     home, other = account.cell(), account.other_cell()

@@ -78,6 +78,8 @@ def test_container_runs_a_fleet_on_a_read_only_root(system, deb):
     system.install_and_use("container")
 
 
+# In CI, systemd runs and restarts the services of the fleet on three hosts.
+@pytest.mark.release
 def test_systemd_units_run_and_restart_the_services(system, deb, next_deb):
     system.add(deb, "first.deb")
     system.add(next_deb)

@@ -21,6 +21,8 @@ def assert_readable(account, bodies):
             assert found == body[first : first + 1000], f"{key} at {first}: {found[:40]}"
 
 
+# In CI, the simulation loses the same disks.
+@pytest.mark.release
 @one_cell
 @coded
 def test_coded_data_survives_four_lost_disks_or_an_az_and_a_disk(fleet):
@@ -123,6 +125,8 @@ def test_coded_objects_and_packs_survive_a_move_a_failover_and_a_restore(fleet):
     objects.check()
 
 
+# In CI, the simulations move accounts into coded cells and replace their nodes.
+@pytest.mark.release
 @blueprint(extent_bytes=16 * MIB)
 def test_a_replicated_cell_is_drained_into_a_coded_one_whose_nodes_are_then_replaced(fleet):
     account = fleet.account("a")

@@ -6,6 +6,7 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
 from support.fleet import DEADLINE_SECONDS, FAR, NEAR, blueprint, read, wait
 from support.signals import count_in_logs
 from support.storage import damaged, is_unreadable, repairs
@@ -130,6 +131,8 @@ def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(flee
     assert_repaired()
 
 
+# In CI, the fleet simulation loses an AZ of a cell of nine nodes.
+@pytest.mark.release
 @blueprint(nodes_per_az=3)
 def test_a_cell_of_nine_nodes_recovers_from_a_lost_az(fleet):
     account = fleet.account("a")

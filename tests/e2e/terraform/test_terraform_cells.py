@@ -68,6 +68,8 @@ def start_control_plane(fleet):
     wait_until_ready(processes(fleet))
 
 
+# In CI, the control plane's tests create cells with Terraform, and `make terraform` tests the modules.
+@pytest.mark.release
 @pytest.mark.load
 @blueprint(scrub_seconds=60)
 @dev_options("--mutual-tls")

@@ -368,15 +368,20 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
     }
 }
 
+/// The names of the tests for each guarantee in the list of invariants.
+fn evidence(invariants: &str) -> Vec<Vec<&str>> {
+    let rows = invariants.lines().filter(|line| line.starts_with("| P"));
+    let cells = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
+    let evidence: Vec<_> = cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect();
+    assert!(evidence.len() > 20, "only {} guarantees were found in the tables", evidence.len());
+    evidence
+}
+
 #[test]
 fn every_test_named_as_evidence_exists() {
     let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document is there");
     let mut sources = sources();
     collect(&root(), &root().join("tests/e2e"), "py", &mut sources);
-    let rows = invariants.lines().filter(|line| line.starts_with("| P"));
-    let evidence = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
-    let names: Vec<&str> = evidence.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-    assert!(names.len() > 20, "only {} tests are named: the table is not read", names.len());
 
     // A test is a function, or a string in a table of cases.
     let mut defined = BTreeSet::new();
@@ -386,6 +391,32 @@ fn every_test_named_as_evidence_exists() {
         }
         defined.extend(text.split('"'));
     }
-    let missing: Vec<String> = names.into_iter().filter(|name| !defined.contains(name)).map(str::to_owned).collect();
+
+    let names = evidence(&invariants).into_iter().flatten();
+    let missing: Vec<String> = names.filter(|name| !defined.contains(name)).map(str::to_owned).collect();
     assert_none("a test named in docs/internals/invariants.md exists", &missing);
+}
+
+#[test]
+fn ci_runs_a_test_for_every_guarantee() {
+    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document is there");
+    let mut sources = Vec::new();
+    collect(&root(), &root().join("tests/e2e"), "py", &mut sources);
+
+    let mut release_tests = BTreeSet::new();
+    for Source { text, .. } in &sources {
+        let is_release_file = text.lines().any(|line| line.starts_with("pytestmark") && line.contains("mark.release"));
+        for item in text.split("\n\n\n") {
+            if let Some((decorators, function)) = item.split_once("def test_")
+                && (is_release_file || decorators.contains("@pytest.mark.release"))
+            {
+                release_tests.extend(function.split('(').next());
+            }
+        }
+    }
+
+    let is_release_test = |name: &&str| release_tests.contains(name.strip_prefix("test_").unwrap_or(name));
+    let guarantees = evidence(&invariants).into_iter().filter(|tests| tests.iter().all(is_release_test));
+    let uncovered: Vec<String> = guarantees.map(|tests| tests.join(", ")).collect();
+    assert_none("each guarantee in docs/internals/invariants.md has a test without the marker `release`", &uncovered);
 }

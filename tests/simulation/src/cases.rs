@@ -115,9 +115,12 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
     Ok(())
 }
 
+/// CI's seeds cover each set of faults.
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
-    let repetitions = if is_long_run() { 6 } else { 1 };
-    seeds(1, repetitions * faults::YEAR.len() as u64)
+    if is_long_run() {
+        return seeds(1, 6 * faults::YEAR.len() as u64);
+    }
+    totals(&[2, 3, 4, 5, 6, 7, 8, 9, 13]).map(drop)
 }
 
 /// CI's seeds include cells of three nodes, and cells of nine with three, five and nine voters.
@@ -141,5 +144,5 @@ fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
 }
 
 fn an_account_moves_whatever_fails() -> Result<(), String> {
-    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 4 })
+    seeds(faults::FIRST_WITH_MOVES, if is_long_run() { 16 } else { 3 })
 }

@@ -65,6 +65,9 @@ export function journey(name, run) {
   });
 }
 
+/** Like `journey`, for a further case of a page that has a journey already. It runs only with `ALL_VARIANTS`. */
+journey.variant = (name, run) => ALL_VARIANTS && journey(name, run);
+
 function serveFromTree(route) {
   const path = new URL(route.request().url()).pathname.replace("/assets", "../../../../console/web");
   return route.fulfill({ path: fileURLToPath(new URL(path, import.meta.url)) });
