@@ -64,6 +64,8 @@ def assert_extracted(fleet, account, buckets):
             assert {file.name: file.read_bytes() for file in Path(out, bucket).iterdir()} == bodies, bucket
 
 
+# In CI, the fleet simulation backs up and restores shared blobs.
+@pytest.mark.release
 @steady
 @pytest.mark.any_endpoint
 def test_backups_store_shared_blobs_once_and_restores_share_them_again(fleet):

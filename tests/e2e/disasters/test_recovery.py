@@ -106,6 +106,8 @@ def test_a_restore_from_cells_waits_for_a_stopped_cell_and_recovers_standbys_bac
     assert fleet.json("setting", "show", "cell.undo-days")["fleet"]["value"] == 7
 
 
+# In CI, the control plane's tests and the fleet simulation purge accounts whose old cells return.
+@pytest.mark.release
 def test_a_purged_account_stays_deleted_when_its_deposed_cell_returns(fleet):
     account = fleet.account("purged")
     account.bucket("erased")

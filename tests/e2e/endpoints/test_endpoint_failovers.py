@@ -64,6 +64,8 @@ def decline(fleet, *words):
     assert b"only disconnected" in shown and b"you confirm" in shown, shown
 
 
+# In CI, the fleet simulation cuts off a cell before a failover.
+@pytest.mark.release
 def test_an_isolated_cell_does_not_serve_an_account_that_failed_over_to_its_standby(fleet):
     fleet.run("cell", "close", "c2")
     account, old = account_in_c1(fleet, "protected")

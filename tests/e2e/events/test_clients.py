@@ -124,10 +124,9 @@ def test_terraform_manages_queues_topics_and_notifications(fleet):
     assert not any(left), left
 
 
-# In CI, Celery uses the query protocol.
-@pytest.mark.parametrize(
-    ("protocol", "installation"), [("json", "awscli"), pytest.param("query", "sqs-query", marks=pytest.mark.release)]
-)
+# In CI, the guides to queues and topics use aws-cli, and Celery uses the query protocol.
+@pytest.mark.release
+@pytest.mark.parametrize(("protocol", "installation"), [("json", "awscli"), ("query", "sqs-query")])
 def test_aws_cli_uses_queues_topics_and_notifications(fleet, protocol, installation):
     tenant = Tenant(fleet, f"sqs-cli-{protocol}")
     tenant.account.bucket(tenant.name)

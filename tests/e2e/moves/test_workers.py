@@ -125,6 +125,8 @@ def through_crashes(fleet, *words):
         assert calls > 2, f"the worker crashed only {calls - 1} times during {words}"
 
 
+# In CI, the fleet simulation kills workers at every step.
+@pytest.mark.release
 def test_transfers_lose_nothing_when_their_worker_crashes(fleet):
     account = fleet.account("a")
     account.bucket("photos")

@@ -69,6 +69,8 @@ def test_a_damaged_object_is_repaired_from_a_backup_or_a_kept_copy(fleet):
     assert damaged(fleet) == []
 
 
+# In CI, another test repairs a damaged object from a backup and from a kept copy.
+@pytest.mark.release
 def test_a_standby_repairs_a_damaged_object_and_skips_one_that_it_never_had(fleet):
     account = fleet.account("a")
     account.bucket("data")

@@ -4,6 +4,7 @@ import os
 import shutil
 from pathlib import Path
 
+import pytest
 from support.coded import MIB, Cell, coded
 from support.dedup import enable, sizes
 from support.fleet import DEADLINE_SECONDS, blueprint, compliance, one_cell, read, wait
@@ -20,6 +21,8 @@ def corrupt_shards(fleet, account, numbers):
             record.corrupt(UNDETECTABLE)
 
 
+# In CI, the simulation gives a chunk a wrong shard, and test_backups.py has a drill find damage.
+@pytest.mark.release
 @coded
 def test_read_replaces_a_wrong_shard_and_a_drill_finds_those_that_were_backed_up(fleet, account):
     account.bucket("data")

@@ -31,7 +31,6 @@ const CELL_CASES: &[Case] = &[
 
 const FLEET_CASES: &[Case] = &[
     ("the_same_seed_gives_the_same_fleet", runner::the_same_seed_gives_the_same_fleet),
-    ("fleet_runs_that_once_failed_pass", runner::fleet_runs_that_once_failed_pass),
     (
         "the_fleet_keeps_its_rules_whatever_the_operator_does",
         runner::the_fleet_keeps_its_rules_whatever_the_operator_does,
@@ -85,8 +84,11 @@ const FLEET_CASES: &[Case] = &[
     ("workers_are_preferred_to_the_control_plane", || replay(["3 0:workers-built-in:0:0"])),
 ];
 
+const LONG_CASES: &[Case] = &[("fleet_runs_that_once_failed_pass", runner::fleet_runs_that_once_failed_pass)];
+
 pub fn all() -> Vec<Trial> {
-    CELL_CASES.iter().chain(FLEET_CASES).map(|&(name, case)| Trial::test(name, move || Ok(case()?))).collect()
+    let cases = select(&[CELL_CASES, FLEET_CASES].concat(), LONG_CASES);
+    cases.into_iter().map(|(name, case)| Trial::test(name, move || Ok(case()?))).collect()
 }
 
 /// `make release-check` repeats each set of faults with more seeds than CI does.
