@@ -470,7 +470,7 @@ async fn ended(
     };
     let has_failed = !refusals.is_empty() || all.iter().any(is_bad);
     let is_served = |one: &&BackupRestore| {
-        matches!(one.what, Restored::Account { .. }) && one.ended.is_some() && one.outcome.failed.is_none()
+        !matches!(one.what, Restored::Drill { .. }) && one.ended.is_some() && one.outcome.failed.is_none()
     };
     let timers = super::timers::notice(api, all.iter().filter(is_served).map(|one| one.account_id).collect()).await;
     let text = all.iter().map(|one| sentence(one, &names)).chain([refusals, timers]).collect();

@@ -3,4 +3,3 @@
 pub mod api;
 pub mod apply;
 pub mod endpoints;
-pub mod read;

@@ -5,7 +5,8 @@ use crate::{
     directory::{Directory, DirectoryError, read, record::fleet::Recovery},
     limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
 };
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, restrictions::Subject};
+use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
@@ -22,8 +23,6 @@ struct State {
     /// What the comparison waits for, and what it could not settle.
     waits: Vec<String>,
     conflicts: Vec<String>,
-    /// Changes by revoked tokens. A later comparison would not find them again.
-    warnings: BTreeSet<String>,
     /// Nodes whose addresses an operator has given to this process.
     named: Vec<CellAt>,
     /// The cells whose tombstones the present recovery has read.
@@ -73,14 +72,19 @@ impl Trust {
         self.state.lock().waits.clone()
     }
 
-    /// The conflicts that an operator must resolve: names that two accounts claim, and changes by revoked tokens.
-    pub fn conflicts(&self) -> Vec<String> {
-        let state = self.state.lock();
-        state.warnings.iter().chain(&state.conflicts).cloned().collect()
-    }
-
-    pub fn add_warnings(&self, warnings: Vec<String>) {
-        self.state.lock().warnings.extend(warnings);
+    /// The conflicts that an operator must resolve: changes by revoked tokens, and names that two accounts claim.
+    pub fn conflicts(&self, view: &dyn Reader) -> Result<Vec<String>, StoreError> {
+        let mut conflicts = Vec::new();
+        for subject in read::restrictions(view, None)?.imposed() {
+            if let Subject::MisusedToken(name) = subject {
+                conflicts.push(format!(
+                    "token {name} made changes after its revocation. Any access that it granted was withdrawn. Review \
+                     its changes with `bulkhead audit`, then run `bulkhead control-plane recovery --finish`"
+                ));
+            }
+        }
+        conflicts.extend(self.state.lock().conflicts.clone());
+        Ok(conflicts)
     }
 
     /// Whether a comparison has ended.

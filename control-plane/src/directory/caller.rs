@@ -4,6 +4,8 @@ use bulkhead_api::Role;
 
 /// Caller name of the control plane's own work.
 pub const ITSELF: &str = "control-plane";
+/// Name of the admin token from the configuration.
+pub const FIRST_TOKEN: &str = "admin";
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::directory::{
     Directory,
-    caller::{self, Caller},
+    caller::{self, Caller, FIRST_TOKEN},
     read,
 };
 use axum::{
@@ -22,8 +22,6 @@ use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// Name of the admin token from the configuration.
-pub const FIRST_TOKEN: &str = "admin";
 /// Caller name of routers and cells.
 const MACHINES: &str = "machine";
 /// Caller name of transfer workers.

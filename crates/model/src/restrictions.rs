@@ -71,8 +71,10 @@ pub enum Subject {
         cell: Option<CellId>,
         position: u64,
     },
-    /// The account was deleted, and could still be undeleted. A directory that has it as active suspends it.
+    /// The account was deleted or purged. A directory that has it as active suspends it.
     Deletion,
+    /// The token with this name made changes after its revocation. An operator lifts the entry after reviewing them.
+    MisusedToken(String),
 }
 
 impl Subject {
@@ -95,6 +97,7 @@ impl Subject {
         match self {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
+            Self::MisusedToken(_) => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
                 Some(ENTRY_BYTES)
             }

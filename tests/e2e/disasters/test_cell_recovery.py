@@ -1,7 +1,13 @@
 """A cell is recovered from a node that has missed a move or a switchover."""
 
 import pytest
-from support.disasters import back_up, health, recover_directory_on_hold, snapshot
+from support.disasters import (
+    back_up,
+    health,
+    recover_directory_on_hold,
+    snapshot,
+    stop_third_node,
+)
 from support.errors import DENIED, outcome
 from support.fleet import FAR, moment, one_cell, read, wait
 from support.identities import create_user, with_key
@@ -171,6 +177,26 @@ def test_interrupted_failover_does_not_serve_a_standby_that_the_recovered_cell_l
 
     wait_for_plan(fleet, "c3")
     assert f"{account.id} is out of service" in fleet.fails("cell", "recover", "c3", "--yes")
+
+
+@pytest.mark.release
+def test_target_of_a_move_back_is_offered_if_it_is_newer_than_the_recovered_source(fleet, account, bodies):
+    target, source = account.cell(), account.other_cell()
+    fleet.run("account", "move", account.id, "--to", source)
+    stop_third_node(fleet, source)
+    bodies |= account.fill("data", 2, prefix="later")
+    move_back = ("account", "move", account.id, "--to", target)
+    wait("the kept copy", lambda: fleet.json(*move_back, "--dry-run")["progress"]["objects_copied"] == len(bodies))
+    abort_at_step(fleet, 1, *move_back)
+    leave_only_outdated_node(fleet, source)
+    fleet.control_plane("start")
+    wait_for_plan(fleet, source)
+
+    report = fleet.run("cell", "recover", source, "--yes", check=False).output
+
+    assert f"account failover {account.id} --to {target} --force" in report
+    fleet.run("account", "failover", account.id, "--to", target, "--force", "--yes")
+    account.assert_holds("data", bodies)
 
 
 def test_standby_is_rebuilt_if_its_cell_has_lost_the_switchover(fleet, account, bodies):

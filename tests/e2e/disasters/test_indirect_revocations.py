@@ -112,9 +112,10 @@ def test_bucket_restore_does_not_lift_a_denial_by_tag(fleet, account):
     back_up(fleet, account)
     account.s3.put_object_tagging(Bucket="data", Key="k", Tagging={"TagSet": tags(**{"class": "secret"})})
 
-    fleet.run("backup", "restore", account.id, "--bucket", "data", "--yes")
+    report = fleet.run("backup", "restore", account.id, "--bucket", "data", "--yes").output
 
     assert read(user.s3, "data", "k") == DENIED
+    assert "tags of the objects in bucket data" in report
 
 
 def test_written_off_account_keeps_its_names_and_suspension_without_the_directory(fleet):

@@ -206,3 +206,23 @@ def test_root_key_that_is_deleted_on_hold_stops_working_when_its_cell_returns(fl
     node = processes(fleet, cell=home)[0]
     wait_until_ready([node])
     wait("the deletion", lambda: all(key not in held["keys"] for held in node.admin("GET", "holdings/accounts")))
+
+
+@one_cell
+def test_withdrawn_action_is_removed_from_a_statement_that_has_gained_a_condition_and_an_action(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    user = create_user(account, "reader", policy(allow("s3:GetObject")))
+    fleet.standby(account)
+
+    def set_policy(statement):
+        account.client("iam").put_user_policy(UserName="reader", PolicyName="own", PolicyDocument=policy(statement))
+
+    fail_over_unnoticed(fleet, account, lambda: set_policy(allow("s3:ListAllMyBuckets")))
+    set_policy(allow(["s3:GetObject", "s3:PutObject"], Condition={"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}))
+    assert read(user.s3, "data", "k") == b"secret"
+
+    bring_back_first_cell(fleet)
+
+    assert read(user.s3, "data", "k") == DENIED
+    user.s3.put_object(Bucket="data", Key="new", Body=b"body")

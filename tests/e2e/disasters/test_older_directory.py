@@ -1,9 +1,11 @@
 """An operator's decisions survive a directory that goes back in time."""
 
+import shutil
 from pathlib import Path
 
 import pytest
 from support.disasters import (
+    PoweredOffCell,
     back_up,
     health,
     is_in_index,
@@ -15,6 +17,7 @@ from support.disasters import (
 )
 from support.errors import DENIED, outcome
 from support.fleet import FAR, Account, moment, one_cell, read, wait
+from support.identities import accounts_in_two_cells, with_key
 from support.policies import allow, policy
 from support.unsent import fail_over
 
@@ -152,7 +155,7 @@ def test_token_that_the_revoked_initial_one_creates_during_a_recovery_is_deleted
     wait("the recovery", lambda: fleet.json(*own, "control-plane", "recovery")["whole"])
     fleet.fails("token", "list")
     [conflict] = fleet.json(*own, "control-plane", "recovery")["conflicts"]
-    assert "token admin made 1 change after its revocation" in conflict
+    assert "token admin made changes after its revocation" in conflict
     assert [one["name"] for one in fleet.json(*own, "token", "list")] == ["own"], fleet.run(*own, "health", check=False).output
 
 
@@ -181,7 +184,8 @@ def test_timers_are_paused_if_only_a_backup_remembers_a_failover(fleet, account)
     assert "lifecycle rules are paused" in report and "deletions are paused" in report
 
 
-def test_purge_that_only_the_backup_target_knows_survives_a_cell_recovery(fleet, account):
+@pytest.mark.parametrize("target", ["readable", "unreadable"])
+def test_purge_that_only_the_backup_target_knows_survives_a_cell_recovery(fleet, account, target):
     home = account.cell()
     account.bucket("data")
     back_up(fleet, account)
@@ -191,9 +195,186 @@ def test_purge_that_only_the_backup_target_knows_survives_a_cell_recovery(fleet,
     fleet.purge(account)
     wait("the purge in the target", lambda: any(Path(fleet.backups).rglob("purged.*")))
     fleet.run("node", "kill", f"{home}-1", f"{home}-2")
+    unmounted = Path(fleet.dir, "unmounted")
+    if target == "unreadable":
+        Path(fleet.backups).rename(unmounted)
     recover_directory_on_hold(fleet, older)
 
     recover_from_third_node(fleet, home)
 
+    if target == "unreadable":
+        wait("the warning", lambda: "revocations in backups" in health(fleet))
+        unmounted.rename(fleet.backups)
+        wait("the end of the warning", lambda: "revocations in backups" not in health(fleet))
     assert fleet.json("account", "show", account.id)["state"] == "suspended"
     wait("the suspension", lambda: outcome(account.s3.list_buckets) == DENIED)
+
+
+@one_cell
+def test_purge_that_only_a_written_off_cell_knows_suspends_the_account(fleet, account):
+    account.bucket("data")
+    fleet.standby(account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.purge(account)
+    machines = PoweredOffCell(fleet, "c1")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+    fail_over(fleet, account, "c3")
+    wait("the write-off", lambda: fleet.run("cell", "write-off", "c1", "--yes"))
+
+    with machines.powered_on():
+        # Only this cell has the fleet's first account.
+        wait("the rescue", lambda: "no cell serves the account" in health(fleet))
+
+    assert fleet.json("account", "show", account.id)["state"] == "suspended"
+
+
+@one_cell
+def test_access_that_a_revoked_token_grants_during_a_recovery_is_withdrawn(fleet, account):
+    token = Path(fleet.dir, "former.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
+    former = ("--token-file", token)
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    suspended = Account(fleet, fleet.json("account", "create", "--name", "a", "--email", "a@example.org", "--region", FAR))
+    other = Account(fleet, fleet.json("account", "create", "--name", "b", "--email", "b@example.org", "--region", FAR))
+    fleet.run("account", "suspend", suspended.id)
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    fleet.nodes("kill", "c1")
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+    fleet.run(*former, "account", "resume", suspended.id)
+    key = fleet.json(*former, "key", "create", other.id)
+    intruders = [suspended.s3, with_key(other, key["access_key_id"], key["secret_access_key"]).s3]
+    wait("the access", lambda: all(s3.list_buckets() for s3 in intruders))
+
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    assert fleet.json("account", "show", suspended.id)["state"] == "suspended"
+    wait("the withdrawal", lambda: all(outcome(s3.list_buckets) in (DENIED, "InvalidAccessKeyId") for s3 in intruders))
+    other.s3.list_buckets()
+
+    fleet.control_plane("stop")
+    fleet.control_plane("start")
+    [conflict] = wait("the control plane", lambda: fleet.json("control-plane", "recovery"))["conflicts"]
+    assert "token former made changes after its revocation" in conflict
+    assert fleet.json("control-plane", "recovery", "--finish")["conflicts"] == []
+
+
+@one_cell
+@pytest.mark.parametrize("scope", ["account", "all"])
+def test_older_directory_does_not_start_stopped_backups(fleet, account, scope):
+    kept = fleet.account("kept")
+    back_up(fleet, kept)
+    selection = account.id if scope == "account" else "--all"
+    fleet.run("backup", "start", selection)
+    older = snapshot(fleet)
+    fleet.run("backup", "stop", selection)
+    back_up(fleet, kept)
+    before = fleet.json("backup", "list")
+    # A cell receives its notes as a whole.
+    fleet.run("token", "create", "--name", "marker", "--role", "admin")
+    fleet.run("token", "revoke", "marker")
+    wait("the cell's notes", lambda: is_in_index(fleet, "c1", '{"token":'))
+
+    recover_directory(fleet, older)
+
+    after = fleet.json("backup", "list")
+    assert after["scopes"] == before["scopes"] == []
+    assert [backup["account_id"] for backup in after["accounts"]] == [kept.id]
+
+
+def test_write_off_reserves_bucket_names_that_only_a_backup_has(fleet):
+    account, neighbour = accounts_in_two_cells(fleet)
+    home = account.cell()
+    back_up(fleet, account)
+    older = snapshot(fleet)
+    account.bucket("newer")
+    bodies = account.fill("newer", 1)
+    back_up(fleet, account)
+    fleet.nodes("kill", home)
+    recover_directory_on_hold(fleet, older)
+
+    wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes"))
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait("the neighbour", lambda: neighbour.s3.create_bucket(Bucket="unrelated"))
+    assert outcome(neighbour.s3.create_bucket, Bucket="newer") == "BucketAlreadyExists"
+    fleet.run("backup", "restore", account.id, "--yes")
+    account.assert_holds("newer", bodies)
+
+
+def test_failover_mentions_a_newer_backup_from_a_cell_that_the_directory_has_forgotten(fleet, account):
+    home, other = account.cell(), account.other_cell()
+    account.bucket("data")
+    fleet.standby(account)
+    back_up(fleet, account)
+    fleet.caught_up()
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c3")
+    fleet.run("account", "move", account.id, "--to", other)
+    write(account)
+    back_up(fleet, account)
+    for cell in (home, other):
+        fleet.nodes("kill", cell)
+    fleet.control_plane("stop")
+    fleet.nodes("start", "c3")
+    recover_directory_on_hold(fleet, older)
+
+    done = wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    assert "is newer than the copy in cell c3" in done.output
+
+
+@one_cell
+def test_recovered_cell_receives_the_revoked_tokens_again(fleet, account):
+    token = Path(fleet.dir, "former.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
+    older = snapshot(fleet)
+    stop_third_node(fleet, "c1")
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    for node in (1, 2):
+        shutil.rmtree(Path(fleet.data, "cells/c1", str(node), "data"))
+
+    recover_from_third_node(fleet, "c1")
+
+    wait("the recovered cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    recover_directory(fleet, older)
+    fleet.fails("--token-file", token, "account", "list")
+
+
+def test_older_directory_does_not_repeat_the_purge_of_a_restored_account_in_the_backup_target(fleet, account):
+    home, other = account.cell(), account.other_cell()
+    account.bucket("data")
+    back_up(fleet, account)
+    fleet.purge(account)
+    wait("the purge in the target", lambda: any(Path(fleet.backups).rglob("purged.*")))
+    older = snapshot(fleet)
+    wait("the restore", lambda: fleet.run("backup", "restore", account.id, "--to", home, "--yes"))
+    write(account)
+    back_up(fleet, account)
+    fleet.nodes("kill", home)
+    recover_directory_on_hold(fleet, older)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes"))
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+
+    # Events are recorded in rounds, so the first purge has been handled once a later one appears.
+    later = wait("a new account", lambda: fleet.account("later"))
+    back_up(fleet, later)
+    fleet.purge(later)
+    wait("the later purge in the target", lambda: any(Path(fleet.backups, later.id).rglob("purged.*")))
+    fleet.run("backup", "restore", "--all", "--yes", check=False)
+
+    assert fleet.json("account", "show", account.id)["cell"] == other
+    account.assert_holds("data", {"k": b"body"})

@@ -69,8 +69,13 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
     })
 }
 
+/// Whether `statement` evidently allows some of `withdrawn`, perhaps under a condition that `withdrawn` lacked.
+pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
+    overlaps(statement, &with_condition_of(withdrawn, statement))
+}
+
 /// Whether two statements differ only in their lists, and evidently allow something in common.
-pub fn overlaps(one: &Value, other: &Value) -> bool {
+fn overlaps(one: &Value, other: &Value) -> bool {
     let (Value::Object(one), Value::Object(other)) = (one, other) else { return false };
     one.len() == other.len()
         && one.iter().all(|(name, value)| {

@@ -1,6 +1,6 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
-use super::statements::{canonical, differences, includes, intersection, overlaps, parse};
+use super::statements::{allows_part_of, canonical, differences, includes, intersection, parse};
 use bulkhead_model::restrictions::{Restrictions, Subject};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         }
 
         changes.push((removed.clone(), true));
-        let parts = others().filter(|(_, other)| includes(&grant, other) || overlaps(&grant, other));
+        let parts = others().filter(|(_, other)| includes(&grant, other) || allows_part_of(other, &grant));
         let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
         if parts.is_empty() && grant.is_object() {
             parts.push(NOTHING);
@@ -78,6 +78,9 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
                 |kept: &String| new.get(&grant(kept)).is_none() && own.is_imposed(&grant(kept)) != Some(true);
             for kept in both.filter(is_current) {
                 subjects.extend(common.as_deref().map(|common| remainder(scope, &kept, common)));
+                // The other cell has not withdrawn what was added to the statement.
+                let added = differences(&parse(&kept), &withdrawal.grant);
+                subjects.extend(added.iter().map(|part| remainder(scope, &kept, &canonical(part))));
                 subjects.insert(grant(&kept));
             }
         }
@@ -136,7 +139,7 @@ impl Withdrawals {
     /// Whether a statement allows some of a withdrawn one, and was not kept at that time.
     pub fn is_partly_withdrawn(&self, scope: &str, grant: &Value) -> bool {
         self.of(scope)
-            .any(|one| overlaps(&one.grant, grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
+            .any(|one| allows_part_of(grant, &one.grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
     }
 
     /// The parts of withdrawn statements that are still allowed.

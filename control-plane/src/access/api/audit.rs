@@ -1,9 +1,8 @@
 //! `/v1/audit`: lists changes to the directory, each with its caller and the record before and after.
 
 use crate::{
-    access::read,
     context::Context,
-    directory::{self, record::AuditRecord},
+    directory::{self, read, record::AuditRecord},
     http::{
         error::{Failure, Reply},
         extract::Params,

@@ -2,9 +2,9 @@
 
 use crate::{
     context::Context,
-    directory::{command::Command, read},
+    directory::{caller::FIRST_TOKEN, command::Command, read},
     http::{
-        access::{FIRST_TOKEN, digest},
+        access::digest,
         error::{Failure, Reply},
         extract::Body,
         sessions::sso::PERSON,

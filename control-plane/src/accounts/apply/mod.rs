@@ -7,6 +7,7 @@ pub mod keys;
 pub mod limits;
 pub mod reservations;
 pub mod restrictions;
+mod revoked_tokens;
 pub mod settings;
 
 use crate::{

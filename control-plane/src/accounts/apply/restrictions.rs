@@ -1,6 +1,9 @@
 //! Keeps the directory's accounts, keys and tokens in agreement with its copies of `Restrictions`.
 
-use super::settings;
+use super::{
+    revoked_tokens::{self, initial_token},
+    settings,
+};
 use crate::{
     accounts::command::MergeRestrictions,
     directory::{
@@ -13,7 +16,6 @@ use crate::{
         rules::account::is_settled,
     },
 };
-use bulkhead_api::Role;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::AccountState,
@@ -25,11 +27,21 @@ use std::collections::BTreeMap;
 pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
     set.is_import = true;
     let known = read::restrictions(set.view, command.account)?;
-    let merged = known.merge(&command.restrictions);
-    match command.account {
-        Some(account) => restrict_account(set, account, &merged, command.needs_delivery)?,
-        None => revoke_tokens(set, &known, &merged)?,
+    let mut merged = known.merge(&command.restrictions);
+    if let Some(account) = command.account {
+        restrict_account(set, account, &merged, command.needs_delivery)?;
+    } else {
+        let misuse = revoked_tokens::revoke(set, &known, &merged)?;
+        for name in misuse.tokens {
+            merged.impose(Subject::MisusedToken(name), set.time());
+        }
+        for (account, subjects) in misuse.withdrawals {
+            let mut restrictions = read::restrictions(set.view, Some(account))?;
+            subjects.into_iter().for_each(|subject| restrictions.impose(subject, set.time()));
+            merge(set, MergeRestrictions { account: Some(account), restrictions, needs_delivery: true })?;
+        }
     }
+
     if merged != known {
         set.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
     }
@@ -74,37 +86,6 @@ fn restrict_account(
     }
     if needs_delivery {
         set.unsettled(&Unsettled::Settings(id));
-    }
-    Ok(())
-}
-
-/// Accompanies the digest of a revoked initial token, which has no record by which a recovery could recognise it.
-pub fn initial_token() -> Subject {
-    Subject::Token("initial".into())
-}
-
-fn revoke_tokens(set: &mut ChangeSet<'_>, known: &Restrictions, restrictions: &Restrictions) -> Result<(), StoreError> {
-    // A token that was valid again after a recovery may have been used to create others.
-    let tokens = read::tokens(set.view)?;
-    let mut revived = Vec::from_iter(restrictions.newer_than(known).get(&initial_token()).map(|entry| entry.imposed));
-    for (subject, entry) in restrictions.entries() {
-        if let Subject::Token(digest) = subject
-            && tokens.iter().any(|(_, token)| token.digest == *digest && token.role == Role::Admin)
-        {
-            revived.push(entry.imposed);
-        }
-    }
-
-    for (name, token) in tokens {
-        if restrictions.get(&Subject::Token(token.digest)).is_some() || revived.iter().any(|at| *at < token.created) {
-            set.delete_token(&name)?;
-        }
-    }
-    // The first token is in a file, and has no record to delete.
-    for subject in restrictions.imposed() {
-        if let Subject::Token(digest) = subject {
-            set.put(keys::META, keys::revoked(digest), &());
-        }
     }
     Ok(())
 }
@@ -194,13 +175,12 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
 
 fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
     let was_suspended = before.state == AccountState::Suspended;
-    let mut changes = Changes::from_iter(deletion_change(before.state, after.map(|after| after.state)));
     let Some(after) = after else {
         // The suspension of a written-off account may be older than this format.
-        changes.extend(was_suspended.then_some((Subject::Suspension, true)));
-        return changes;
+        return Changes::from_iter(was_suspended.then_some((Subject::Suspension, true)));
     };
 
+    let mut changes = Changes::from_iter(deletion_change(before.state, after.state));
     if after.state == if was_suspended { AccountState::Active } else { AccountState::Suspended } {
         changes.push((Subject::Suspension, !was_suspended));
     }
@@ -213,14 +193,12 @@ fn account_changes(before: &Account, after: Option<&Account>) -> Changes {
     changes
 }
 
-/// An account that has left the directory comes back only at an operator's request, so its entry is lifted.
-fn deletion_change(before: AccountState, after: Option<AccountState>) -> Option<(Subject, bool)> {
-    match after {
-        Some(state) if state == before => None,
-        Some(AccountState::Deleted) => Some((Subject::Deletion, true)),
-        Some(AccountState::Active | AccountState::Suspended) | None => Some((Subject::Deletion, false)),
-        Some(AccountState::Creating | AccountState::Deleting | AccountState::Purging) => None,
+fn deletion_change(before: AccountState, after: AccountState) -> Option<(Subject, bool)> {
+    if before == after || before == AccountState::Creating {
+        return None;
     }
+    let is_deleted = matches!(after, AccountState::Deleted | AccountState::Deleting | AccountState::Purging);
+    Some((Subject::Deletion, is_deleted))
 }
 
 fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Subject, bool)> {

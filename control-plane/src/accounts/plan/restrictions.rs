@@ -9,6 +9,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     restrictions::{Restrictions, Subject},
+    tombstone::{Deleted, Tombstone},
 };
 
 /// Merges the restrictions that were found in the cell `source` or in a backup, and returns all that are known.
@@ -43,6 +44,36 @@ pub async fn impose(
     let mut entries = Restrictions::default();
     subjects.into_iter().for_each(|subject| entries.impose(subject, now));
     import(directory, account, None, &entries).await.map(drop)
+}
+
+/// Lets an account serve requests again that an operator brings back although it is known to have been deleted.
+pub async fn lift_deletion(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
+    let mut restrictions = read::restrictions(&directory.view().await?, Some(account))?;
+    restrictions.lift(Subject::Deletion);
+    import(directory, account, None, &restrictions).await.map(drop)
+}
+
+/// Suspends the accounts that have failed over because the directory lacked their tombstones. A cell keeps no
+/// restrictions of a purged account.
+pub async fn suspend_purged_accounts(
+    directory: &Directory,
+    tombstones: &[Tombstone],
+    now: Timestamp,
+) -> Result<(), DirectoryError> {
+    for tombstone in tombstones.iter().filter(|tombstone| tombstone.what == Deleted::Account) {
+        let Tombstone { account, epoch, .. } = *tombstone;
+        let view = directory.view().await?;
+        let is_known = read::tombstones::account(&view, account)?.is_some_and(|known| known.epoch >= epoch);
+        let is_served = read::account(&view, account)?.is_some_and(|known| known.epoch > epoch);
+        let has_failed_over = read::moves::failovers(&view, account)?.iter().any(|(_, one)| one.epoch >= epoch);
+        drop(view);
+
+        if !is_known && is_served && has_failed_over {
+            impose(directory, account, vec![Subject::Deletion], now).await?;
+            directory.add_tombstones(vec![tombstone.clone()]).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the directory and the account's own cell the entries that only the other has.

@@ -3,15 +3,12 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{
-        DirectoryError, read,
-        record::moves::{CopyRecord, CopyState},
-    },
+    directory::{DirectoryError, read, record::moves::CopyState},
     limits::CELL_CALL_DEADLINE,
     transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
-use bulkhead_moves::{Presence, call};
+use bulkhead_moves::{Presence, Step, call};
 use bulkhead_replica::{Reader, StoreError};
 
 /// Returns why the account must wait for an operator, if one of its copies may be newer.
@@ -23,25 +20,21 @@ pub(super) async fn find_newer(
 ) -> Result<Option<String>, CellError> {
     let account = unchecked.account;
     let others = candidates(&cx.directory.view().await?, unchecked, has_current_feed).map_err(DirectoryError::from)?;
-    for (other, record) in others {
+    for (other, discard) in others {
         let Some(link) = cx.cells.link(&other, account).await?.filter(|_| other != *cell) else { continue };
         let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
         let finding = match link.status().await {
-            Ok(status) if record.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
+            Ok(status) if discard.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
             Ok(status) if is_comparable && status.read_to <= Some(unchecked.feed_end) => continue,
             Ok(_) if is_comparable => "is newer than the recovered cell",
             Ok(_) => "may be newer than the recovered cell",
             Err(_) => "does not respond, and may be newer than the recovered cell",
         };
 
-        let discard = match record.map(|record| record.standby) {
-            Some(Some(_)) => format!("standby remove {account} {other}"),
-            Some(None) => format!("moves release {account} --force"),
-            None => {
-                return Ok(Some(format!(
-                    "its copy in cell {other} {finding}. Start that cell and try again, or write it off if it is lost"
-                )));
-            }
+        let Some(discard) = discard else {
+            return Ok(Some(format!(
+                "its copy in cell {other} {finding}. Start that cell and try again, or write it off if it is lost"
+            )));
         };
         return Ok(Some(format!(
             "its copy in cell {other} {finding}. To use that copy, run `bulkhead account failover {account} --to \
@@ -51,23 +44,34 @@ pub(super) async fn find_newer(
     Ok(None)
 }
 
-/// The cells that may have a newer copy. A directory on hold may have no record of some of the feed's followers.
+/// The cells that may have a newer copy, each with the command that discards it. A directory on hold may have no record
+/// of some of the feed's followers.
 fn candidates(
     view: &dyn Reader,
     unchecked: &UncheckedAccount,
     has_current_feed: bool,
-) -> Result<Vec<(CellId, Option<CopyRecord>)>, StoreError> {
+) -> Result<Vec<(CellId, Option<String>)>, StoreError> {
+    let account = unchecked.account;
     let mut all = Vec::new();
-    for (cell, record) in read::moves::copies(view, unchecked.account)? {
+    for (cell, record) in read::moves::copies(view, account)? {
         if record.state == CopyState::Following || !has_current_feed && record.state == CopyState::Stale {
-            all.push((cell, Some(record)));
+            let discard = match record.standby {
+                Some(_) => format!("standby remove {account} {cell}"),
+                None => format!("moves release {account} --force"),
+            };
+            all.push((cell, Some(discard)));
         }
     }
 
-    if read::is_on_hold(view)? && read::moves::running(view, unchecked.account)?.is_none() {
+    if let Some(running) = read::moves::running(view, account)?.map(|record| record.state) {
+        // A move back or a switchover has taken over the record of its copy.
+        if running.keeps.is_some() && !matches!(running.step, Step::Switched { .. }) {
+            all.push((running.to, Some(format!("moves cancel {account}"))));
+        }
+    } else if read::is_on_hold(view)? {
         for (cell, _) in read::cells(view)? {
             if unchecked.followers.contains(&call::follower(&cell))
-                && read::moves::copy(view, unchecked.account, &cell)?.is_none()
+                && read::moves::copy(view, account, &cell)?.is_none()
             {
                 all.push((cell, None));
             }
@@ -84,11 +88,9 @@ pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: Acc
     }
     let Some(target) = backups::plan::target::current(cx, cell).await? else { return Ok(()) };
 
-    let stored = tokio::time::timeout(
-        CELL_CALL_DEADLINE,
-        Box::pin(backups::plan::target::last_backup(cx, target, account, cell)),
-    )
-    .await;
+    let stored =
+        tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(backups::plan::target::last_backup(cx, target, account)))
+            .await;
     match stored {
         Ok(Ok(Some((point, _)))) => {
             // No backup was due at this time, so the schedule does not change.

@@ -10,8 +10,8 @@ use super::{
     format::{self, Record},
     keys,
     record::{
-        Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
-        Key, Meta, OperationRecord, TokenRecord,
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
+        Idempotent, Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
         gone::{StoredRestrictions, WrittenOff, WrittenOffCell},
         lost_node::LostNode,
@@ -297,4 +297,11 @@ pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<Writt
 
 pub fn written_off_cells(view: &dyn Reader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
     within(view, keys::WRITTEN_OFF_CELLS, |rest| text_id("a written-off cell", rest))
+}
+
+/// Up to `max` entries of the audit log after `after`, oldest first.
+pub fn audit(view: &dyn Reader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+    scan(view, keys::AUDIT, &keys::number(after.saturating_add(1)), max, |key, value| {
+        Ok((big_endian("audit key", key)?, format::decode(value)?))
+    })
 }

@@ -4,7 +4,7 @@ use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// When the backup target or one of its options was last set. Since version 13.
+/// When the backup target or one of its options was last set, or backups were last stopped. Since version 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetChanged(pub Timestamp);
 

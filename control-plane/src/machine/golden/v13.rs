@@ -7,7 +7,7 @@ use crate::{
         backups::TargetChanged,
         gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
     },
-    transfers::standbys::command::StandbyCommand,
+    transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
 use bulkhead_model::{
     ClaimId, Epoch, Timestamp,
@@ -40,6 +40,11 @@ fn version_13_has_the_bytes_it_was_released_with() {
     let mut deletion = Restrictions::default();
     deletion.impose(Subject::Deletion, Timestamp(3));
     lines.add("Deletion", &StoredRestrictions(deletion));
+
+    let mut misuse = Restrictions::default();
+    misuse.impose(Subject::MisusedToken("a".into()), Timestamp(3));
+    lines.add("MisusedToken", &StoredRestrictions(misuse));
     lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
+    lines.command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });
     lines.assert_pinned(include_str!("v13.txt"));
 }

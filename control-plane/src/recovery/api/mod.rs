@@ -7,6 +7,7 @@ use super::{
     snapshot::{self, SnapshotError},
 };
 use crate::{
+    accounts::command::MergeRestrictions,
     bootstrap::CellAt,
     context::Context,
     directory::{
@@ -28,7 +29,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::Recovery;
-use bulkhead_model::{CellId, ClaimId};
+use bulkhead_model::{CellId, ClaimId, restrictions::Subject};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
@@ -104,7 +105,7 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
         fleet: fleet.map(|fleet| fleet.id),
         whole: publishes && !is_on_hold,
         waits_for,
-        conflicts: cx.trust.conflicts(),
+        conflicts: cx.trust.conflicts(&view)?,
         unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
         publishes,
     }))
@@ -119,6 +120,7 @@ fn mention(cell: &CellId, waits_for: &mut Vec<String>) {
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
+/// Without a hold, this ends the reports of revoked tokens.
 pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     let deadline = cx.env.clock.now() + FINISH_WAIT;
     // The hold is recorded after all reachable cells have been imported.
@@ -134,8 +136,21 @@ pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     }
     if read::hold(&cx.directory.view().await?)?.is_some() {
         cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
+    } else {
+        dismiss_misused_tokens(&cx).await?;
     }
     show(State(cx)).await
+}
+
+async fn dismiss_misused_tokens(cx: &Context) -> Result<(), Failure> {
+    let reported = read::restrictions(&cx.directory.view().await?, None)?
+        .filter(|subject, entry| matches!(subject, Subject::MisusedToken(_)) && !entry.is_lifted);
+    if !reported.is_empty() {
+        let mut restrictions = reported.clone();
+        reported.imposed().for_each(|subject| restrictions.lift(subject.clone()));
+        cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+    }
+    Ok(())
 }
 
 /// Has the recovery ask a node that no provisioner knows.

@@ -2,7 +2,7 @@
 
 use super::RecoveryError;
 use crate::{
-    accounts::plan::restrictions::{import, impose},
+    accounts::plan::restrictions::{import, suspend_purged_accounts},
     cell_client::CellError,
     directory::{
         command::{DisasterCommand, RecoveryStep},
@@ -26,7 +26,6 @@ use bulkhead_api::CellState;
 use bulkhead_model::{
     CellId, ClaimId,
     holdings::HoldingsSum,
-    restrictions::Subject,
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError, View};
@@ -238,28 +237,13 @@ impl Keeper {
             let answers = join_all(group.iter().map(|cell| self.cells.held_tombstones(cell))).await;
             for (cell, answer) in group.iter().zip(answers) {
                 let lacking = lacking(&self.directory.view().await?, cell, answer?)?;
-                self.close_purged_accounts(&lacking).await?;
+                suspend_purged_accounts(&self.directory, &lacking, self.env.clock.wall()).await?;
                 for some in lacking.chunks(ADOPTED_BUCKETS) {
                     self.directory.add_tombstones(some.to_vec()).await?;
                     census.has_changed = true;
                 }
                 census.has_changed |= self.take_restrictions(cell).await?;
                 self.trust.note_tombstones_of(cell);
-            }
-        }
-        Ok(())
-    }
-
-    /// Suspends the accounts that have failed over because the directory did not know of their purge.
-    async fn close_purged_accounts(&self, tombstones: &[Tombstone]) -> Result<(), RecoveryError> {
-        for Tombstone { account, epoch, .. } in tombstones.iter().filter(|one| one.what == Deleted::Account) {
-            let view = self.directory.view().await?;
-            let is_served = read::account(&view, *account)?.is_some_and(|known| known.epoch > *epoch);
-            let has_failed_over = read::moves::failovers(&view, *account)?.iter().any(|(_, one)| one.epoch >= *epoch);
-            drop(view);
-
-            if is_served && has_failed_over {
-                impose(&self.directory, *account, vec![Subject::Deletion], self.env.clock.wall()).await?;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The cells that have received a message from this process, by name and creation time.
+/// The cells that have received a message from this process, by name and the time of their creation or last recovery.
 type Told = Arc<Mutex<BTreeSet<(CellId, Timestamp)>>>;
 
 /// The controller that keeps the fleet's identity and notes in every cell.
@@ -66,7 +66,9 @@ impl PerCell for TellCells {
         }
         // A cell that has not been compared may have notes that are newer than the directory.
         let due = cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.trust.is_silent(id));
-        let due = due.map(|(id, cell)| (id.clone(), cell.created));
+        // A cell that was recovered from an older index may have lost its notes.
+        let recovered_at = |id| Some(self.cx.watch.report(id)?.recovery()?.at);
+        let due = due.map(|(id, cell)| (id.clone(), recovered_at(id).unwrap_or(cell.created)));
         let due: Vec<_> = due.filter(|cell| !self.have_notes.lock().contains(cell)).collect();
         let retry_pause = RECONCILE_INTERVAL * (due.len() / STEADY_CELLS_PER_ROUND) as u32;
         let (sender, now) = (Arc::new(self.clone()), self.cx.env.clock.wall());

@@ -11,7 +11,7 @@ pub mod write_off;
 mod write_off_tests;
 
 use super::{
-    plan::{found, notes, tokens},
+    plan::{found, notes},
     rules::{behind, residence},
     snapshot::{DirectorySnapshot, SnapshotError},
 };
@@ -138,8 +138,6 @@ impl Keeper {
         let mut census = self.census(&before, silent).await?;
         *silent = census.silent.keys().cloned().collect();
         if self.directory.replica().version() >= format::V13 {
-            let revocations = notes::revocations(&*before, &census.reports)?;
-            self.trust.add_warnings(tokens::misused(&self.directory.view().await?, &revocations)?);
             for command in notes::forgotten(&*before, &census.reports)? {
                 self.propose(command).await?;
             }

@@ -49,11 +49,13 @@ pub struct Notes {
     /// The cells that are in service.
     cells: Vec<CellId>,
     backup_target: Option<BackupTarget>,
-    /// When the target or one of its options was last set.
+    /// When the target or one of its options was last set, or backups were last stopped.
     backup_target_since: Timestamp,
     backup_scopes: Vec<BackupScope>,
     /// The first accounts that are backed up. A cell knows that of its own accounts only after their first backup there.
     backed_up: Vec<AccountId>,
+    /// Whether no other account is backed up.
+    lists_all_backed_up: bool,
     /// The revoked tokens and sessions of operators.
     restrictions: Restrictions,
     settings: Vec<NotedSetting>,
@@ -82,16 +84,15 @@ impl Notes {
             }
             rollout => rollout,
         };
+        let backs_up_all = plan.scopes.contains(&BackupScope::All);
+        let scheduled = if backs_up_all { Vec::new() } else { backups::read::first(view, NOTED_ACCOUNTS_MAX)? };
         Ok(Self {
             reserved_names: reserved_names(view)?,
             written_off: write_offs(view, cells)?,
             at: Timestamp::default(),
             cells: in_service.map(|(id, _)| id.clone()).take(NOTED_CELLS_MAX).collect(),
-            backed_up: if plan.scopes.contains(&BackupScope::All) {
-                Vec::new()
-            } else {
-                backups::read::first_scheduled(view, NOTED_ACCOUNTS_MAX)?
-            },
+            lists_all_backed_up: !backs_up_all && scheduled.len() < NOTED_ACCOUNTS_MAX,
+            backed_up: scheduled.into_iter().filter(|(_, record)| !record.is_stopped).map(|(id, _)| id).collect(),
             backup_target: plan.target,
             backup_target_since: read::backups::target_changed(view)?,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
@@ -151,7 +152,7 @@ fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
 }
 
 /// The revocations of tokens and sessions that only cells remember.
-pub fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Restrictions, StoreError> {
+fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Restrictions, StoreError> {
     let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
     Ok(noted.newer_than(&read::restrictions(view, None)?))
 }
@@ -184,8 +185,13 @@ pub fn have_later_target(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) 
 
 /// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the snapshot was taken.
 pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
-    let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
+    let notes = newest(reports);
+    let plan = read::backups::plan(view)?;
     let is_later = plan.target.is_none() || read::backups::target_changed(view)? < notes.backup_target_since;
+    let mut backups = if is_later { later_stops(view, &notes)? } else { Vec::new() };
+    // The directory may have stopped backups since these notes were sent.
+    let is_outdated = read::backups::target_changed(view)? > notes.backup_target_since;
+    let notes = if is_outdated { Notes::default() } else { notes };
     let target = notes.backup_target.filter(|_| is_later);
     if target.is_some() || plan.target.is_some() {
         backups.extend(
@@ -215,6 +221,25 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     }
     let undo_days = undo_days(&settings::read::setting(view, UNDO_DAYS.name)?.unwrap_or_default(), reports);
     Ok(backups.into_iter().map(Proposal::from).chain(undo_days.into_iter().map(Proposal::from)).collect())
+}
+
+/// The commands that stop the backups which the directory has, and the later `notes` no longer list.
+fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, StoreError> {
+    let mut commands = Vec::new();
+    for scope in read::backups::plan(view)?.scopes {
+        if notes.backup_scopes.len() < NOTED_CELLS_MAX && !notes.backup_scopes.contains(&scope) {
+            commands.push(BackupCommand::SetBackupScope { scope, is_wanted: false });
+        }
+    }
+
+    if notes.lists_all_backed_up {
+        let listed = BTreeSet::from_iter(&notes.backed_up);
+        let all = backups::read::all(view)?.into_iter().map(|(account, _)| account);
+        let stopped: Vec<_> = all.filter(|account| !listed.contains(account)).collect();
+        let stop = |some: &[AccountId]| BackupCommand::StopBackups { accounts: some.to_vec() };
+        commands.extend(stopped.chunks(ACCOUNTS_PER_COMMAND).map(stop));
+    }
+    Ok(commands)
 }
 
 /// Raises `cell.undo-days` so that no cell gets fewer days than it has now.

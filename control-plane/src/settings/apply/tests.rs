@@ -1,7 +1,6 @@
 //! Tests of dynamic settings on a directory in memory: versions, stages and rollbacks.
 
 use crate::{
-    access,
     directory::command::{Command, Done, Outcome, Refusal, SetSetting},
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
     machine::tests::{Fleet, cell},
@@ -77,7 +76,7 @@ fn a_change_goes_cell_by_cell_each_step_counts_and_only_its_end_is_said_of_the_t
     assert_eq!(value(&fleet), None);
     fleet.ok(finish(3));
     assert_eq!((value(&fleet), record(&fleet).rollout, record(&fleet).version), (Some(Value::Number(1)), None, 4));
-    let entries = access::read::audit(&fleet.store, 0, 100).expect("readable");
+    let entries = crate::directory::read::audit(&fleet.store, 0, 100).expect("readable");
     let made: Vec<_> = entries.iter().filter(|(_, entry)| entry.target == format!("setting {NAME}")).collect();
     assert_eq!(
         made.iter().map(|(_, entry)| entry.what.as_str()).collect::<Vec<_>>(),

@@ -7,7 +7,10 @@ use crate::{
         command::{Done, Refusal},
         format::V13,
         keys, read,
-        record::backups::{BackupPlan, RestoreRecord, TargetChanged},
+        record::{
+            backups::{BackupPlan, RestoreRecord, TargetChanged},
+            gone::ReservedName,
+        },
     },
     limits::backups::RESTORES_MAX,
 };
@@ -30,12 +33,16 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             (plan.target, plan.revision) = (Some(target), plan.revision + 1);
         }
         BackupCommand::SetBackupScope { scope, is_wanted } => {
+            if !is_wanted {
+                note_stop(set)?;
+            }
             plan.scopes.retain(|known| *known != scope);
             plan.scopes.extend(is_wanted.then_some(scope));
             set.audit("scopes of backups".into(), Some(&before.scopes), Some(&plan.scopes));
         }
         BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
+            note_stop(set)?;
             for account in accounts {
                 if let Some(record) = super::read::backup(set.view, account)? {
                     set.note_change_of(format!("backups of account {account}"));
@@ -67,11 +74,24 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             let drill = super::read::last_drill(set.view, account)?;
             set.put_or_delete(keys::of_account(keys::KEPT_DRILLS, account), drill.as_ref());
         }
+        BackupCommand::ReserveNames { account, names } => {
+            for name in names {
+                set.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+            }
+        }
     }
     if plan != before {
         set.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
     }
     Ok(Done::Ok)
+}
+
+/// Lets a recovery see that its snapshot is older than the stop. When the recovery repeats a stop, the time stays.
+fn note_stop(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
+    if set.format >= V13 && !read::is_on_hold(set.view)? {
+        set.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(set.time()));
+    }
+    Ok(())
 }
 
 fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {

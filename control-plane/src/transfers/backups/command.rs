@@ -2,7 +2,7 @@
 
 use crate::directory::{
     command::CommandSet,
-    format::{V11, V12},
+    format::{V11, V12, V13},
     record::backups::RestoreRecord,
 };
 use bulkhead_api::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome};
@@ -56,12 +56,21 @@ pub enum BackupCommand {
     KeepDrill {
         account: AccountId,
     },
+    /// Reserves the names of buckets that only the account's backup has.
+    ReserveNames {
+        account: AccountId,
+        names: Vec<String>,
+    },
 }
 
 impl CommandSet for BackupCommand {
     const TAG: Option<u32> = Some(63);
 
     fn version(&self) -> u8 {
-        if matches!(self, Self::ReplaceBackup { .. } | Self::KeepDrill { .. }) { V12 } else { V11 }
+        match self {
+            Self::ReserveNames { .. } => V13,
+            Self::ReplaceBackup { .. } | Self::KeepDrill { .. } => V12,
+            _ => V11,
+        }
     }
 }

@@ -18,10 +18,9 @@ pub fn all(view: &dyn Reader) -> Result<Vec<(AccountId, BackupRecord)>, StoreErr
     within(view, keys::BACKUPS, |rest| text_id("a backup", rest))
 }
 
-/// Up to `max` of the accounts that are backed up.
-pub fn first_scheduled(view: &dyn Reader, max: usize) -> Result<Vec<AccountId>, StoreError> {
-    let first: Vec<(_, BackupRecord)> = first_within(view, keys::BACKUPS, max, |rest| text_id("a backup", rest))?;
-    Ok(first.into_iter().filter(|(_, record)| !record.is_stopped).map(|(account, _)| account).collect())
+/// The first `max` records.
+pub fn first(view: &dyn Reader, max: usize) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
+    first_within(view, keys::BACKUPS, max, |rest| text_id("a backup", rest))
 }
 
 /// The last finished drill of an account.

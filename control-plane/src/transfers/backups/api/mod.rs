@@ -3,7 +3,7 @@
 pub mod damage;
 
 use super::{
-    archive::{Archive, BackupError},
+    archive::{Archive, BackupError, Survey},
     command::BackupCommand,
     endpoints,
     plan::{self, archive, history, propose, start, target},
@@ -161,12 +161,14 @@ async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<S
 /// What the target has of an account, together with what the directory knows about the account.
 async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
     let events = history::events(&cx.directory.view().await?, id)?;
-    let stored = archive.survey(id, events).await?.stored;
+    let Survey { stored, epoch, .. } = archive.survey(id, events).await?;
     let view = cx.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
     // The directory also knows whether the account has been restored since its purge.
     let purged = match read::tombstones::account(&view, id)? {
         _ if read::tombstones::was_deleted_when_lost(&view, id)? => true,
+        // A recovered directory may have forgotten a restore.
+        Some(tombstone) if epoch > Some(tombstone.epoch) && !stored.purged => false,
         Some(_) => read::tombstones::purged(&view, id)?.is_some(),
         None => stored.purged && known.is_none(),
     };

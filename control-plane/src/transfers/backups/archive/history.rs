@@ -71,11 +71,6 @@ impl Archive {
         Ok(History(files.iter().filter_map(|file| Event::parse(file)).collect()))
     }
 
-    /// The time of the account's last purge.
-    pub async fn purged_at(&self, account: AccountId) -> Result<Option<Timestamp>, BackupError> {
-        Ok(self.history(account).await?.purged())
-    }
-
     /// Adds the events that the target lacks. Only [`Event::Started`] adds an account that has no files there.
     ///
     /// # Errors
@@ -89,12 +84,10 @@ impl Archive {
         // A longer lock than the newest chain's would delay the removal of the account's backups.
         let until = newest.unwrap_or(now).plus(days(self.target.full_days + self.target.keep_days));
         let (known, until) = (self.history(account).await?, (until > now).then_some(until));
-        for mut event in events.iter().cloned() {
-            // A purge covers every existing chain, even one that was named by a faster clock.
-            if let Event::Purged(at) = &mut event {
-                *at = newest.unwrap_or(*at).max(*at);
-            }
-            if !known.0.contains(&event) {
+        for event in events.iter().filter(|event| !known.0.contains(event)) {
+            // A purge covers every chain that exists when it is first recorded, even one that a faster clock has named.
+            let later = newest.filter(|newest| matches!(event, Event::Purged(at) if at < newest)).map(Event::Purged);
+            for event in later.iter().filter(|later| !known.0.contains(later)).chain([event]) {
                 self.write(&format!("{account}/history/{}", event.file()), Bytes::new(), until).await?;
             }
         }

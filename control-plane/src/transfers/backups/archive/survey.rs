@@ -1,13 +1,15 @@
 //! Lists the backups of an account, and applies its [history](super::history) to them.
 
-use super::{Archive, BackupError, Chain, Event};
-use bulkhead_api::StoredBackups;
-use bulkhead_model::AccountId;
+use super::{Archive, BackupError, Chain, Event, Summary};
+use bulkhead_api::{BackupPoint, StoredBackups};
+use bulkhead_model::{AccountId, Epoch};
 
 pub struct Survey {
     pub stored: StoredBackups,
     /// The damage, if any, that may hide a backup newer than all that are listed.
     pub hiding: Option<BackupError>,
+    /// The account's epoch in the newest index.
+    pub epoch: Option<Epoch>,
 }
 
 impl Archive {
@@ -20,6 +22,7 @@ impl Archive {
         history.0.extend(events);
         let (points, damaged, purged, mut hiding) = (Vec::new(), Vec::new(), history.purged().is_some(), None);
         let mut stored = StoredBackups { account_id, points, damaged, display_name: None, purged, cell: None };
+        let mut epoch = None;
         for (name, _) in self.chains(account_id).await? {
             let chain = Chain::load(self, account_id, name).await?;
             let mut points = chain.points();
@@ -33,7 +36,23 @@ impl Archive {
             stored.purged = history.is_purged(&chain);
             let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
             stored.display_name = name.or(stored.display_name);
+            epoch = chain.summaries.last().map(|(last, _)| last.epoch).or(epoch);
         }
-        Ok(Survey { stored, hiding })
+        Ok(Survey { stored, hiding, epoch })
+    }
+
+    /// The newest complete backup and its last index. Fails if a newer chain is damaged.
+    pub async fn last_backup(&self, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
+        for (name, _) in self.chains(account).await?.into_iter().rev() {
+            let mut chain = Chain::load(self, account, name).await?;
+            if let Some(damage) = chain.damage {
+                return Err(damage);
+            }
+            if let Some(point) = chain.points().pop() {
+                let (summary, _) = chain.summaries.swap_remove(point.index as usize);
+                return Ok(Some((point, summary)));
+            }
+        }
+        Ok(None)
     }
 }

@@ -1,4 +1,5 @@
-//! Imports an account's restrictions from the backup target after the account or the directory has lost changes.
+//! Imports an account's restrictions and bucket names from the backup target after the account or the directory has
+//! lost changes.
 //!
 //! A failover or a recovery tries that first, but does not wait for a target that may be lost as well.
 
@@ -11,14 +12,15 @@ use crate::{
         record::gone::StoredRestrictions,
         rules::cell::is_routed,
     },
-    limits::RECONCILE_INTERVAL,
+    limits::{ADOPTED_BUCKETS, RECONCILE_INTERVAL},
     transfers::backups::{
         self,
         archive::{Archive, BackupError},
+        command::BackupCommand,
     },
 };
-use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
+use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
 use futures::FutureExt as _;
 use std::{
@@ -32,14 +34,41 @@ pub struct ImportRestrictions {
     /// The time of each account's latest loss.
     losses: BTreeMap<AccountId, Timestamp>,
     pending: VecDeque<AccountId>,
-    /// Whether all accounts in the target were queued during the current hold.
-    has_listed: bool,
+    stage: Stage,
+    /// Whether all accounts in the target have yet to be queued.
+    needs_listing: bool,
+}
+
+/// The progress of the directory's recovery.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Complete,
+    Comparing,
+    /// All cells that answer have been imported.
+    WaitingForCells,
+}
+
+impl Stage {
+    fn of(view: &dyn Reader) -> Result<Self, StoreError> {
+        Ok(match read::hold(view)? {
+            Some(_) => Self::WaitingForCells,
+            None if read::is_on_hold(view)? => Self::Comparing,
+            None => Self::Complete,
+        })
+    }
 }
 
 impl ImportRestrictions {
     pub fn new(cx: Context) -> Self {
         let records = Tracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
-        Self { cx, records, losses: BTreeMap::new(), pending: VecDeque::new(), has_listed: false }
+        Self {
+            cx,
+            records,
+            losses: BTreeMap::new(),
+            pending: VecDeque::new(),
+            stage: Stage::Complete,
+            needs_listing: false,
+        }
     }
 
     fn find_new_losses(&mut self) -> Result<(), StoreError> {
@@ -71,15 +100,17 @@ impl Job for ImportRestrictions {
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         self.find_new_losses()?;
-        let is_on_hold = read::is_on_hold(&self.cx.directory.local_view())?;
-        self.has_listed &= is_on_hold;
-        if is_on_hold
-            && !self.has_listed
-            && let Some(archive) = open_target(&self.cx).boxed().await?
-        {
-            let queued = BTreeSet::from_iter(self.pending.clone());
-            self.pending.extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
-            self.has_listed = true;
+        let stage = Stage::of(&self.cx.directory.local_view())?;
+        self.needs_listing |= stage != self.stage && stage != Stage::Complete;
+        self.stage = stage;
+        if self.needs_listing {
+            let archive = open_target(&self.cx).boxed().await?;
+            if let Some(archive) = &archive {
+                let queued = BTreeSet::from_iter(self.pending.clone());
+                self.pending.extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
+            }
+            // The recovery may still find a target.
+            self.needs_listing = archive.is_none() && stage != Stage::Complete;
         }
 
         let Some(&account) = self.pending.front() else { return Ok(RECONCILE_INTERVAL) };
@@ -89,6 +120,9 @@ impl Job for ImportRestrictions {
         if let Some(archive) = open_target(&self.cx).boxed().await? {
             let stored = archive.restrictions(account, true).await?;
             restrictions::import(&self.cx.directory, account, None, &stored).await?;
+            if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
+                reserve_names(&self.cx, &archive, account).boxed().await?;
+            }
         }
         self.pending.pop_back();
         Ok(Duration::ZERO)
@@ -98,6 +132,37 @@ impl Job for ImportRestrictions {
 impl Controller for ImportRestrictions {
     const RUNS_ON_HOLD: bool = true;
     const IS_WOKEN: bool = false;
+}
+
+/// Reserves the bucket names in the last backup of an account whose cell is lost or does not answer.
+async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
+    let view = cx.directory.view().await?;
+    let unheard = read::hold(&view)?.map(|hold| hold.unheard).unwrap_or_default();
+    let is_served = read::account(&view, account)?.is_some_and(|record| !unheard.contains(&record.cell));
+    if is_served
+        || read::tombstones::purged(&view, account)?.is_some()
+        || cx.directory.replica().version() < format::V13
+    {
+        return Ok(());
+    }
+    drop(view);
+
+    let point = match archive.last_backup(account).await {
+        // The restore reports the damage.
+        Err(BackupError::Damaged { .. }) => None,
+        last => last?.and_then(|(_, summary)| summary.point),
+    };
+    let mut names = Vec::new();
+    for name in point.into_iter().flat_map(|point| point.proof.buckets.into_keys()) {
+        if read::bucket(&cx.directory.local_view(), &name)?.is_none() {
+            names.push(name);
+        }
+    }
+
+    for some in names.chunks(ADOPTED_BUCKETS) {
+        backups::plan::propose(cx, BackupCommand::ReserveNames { account, names: some.to_vec() }).await?;
+    }
+    Ok(())
 }
 
 async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {

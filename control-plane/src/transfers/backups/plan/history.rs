@@ -93,7 +93,7 @@ impl Recorder {
         let mut result = Ok(());
         for account in self.pending.clone() {
             let events = events(&cx.directory.local_view(), account)?;
-            let recorded = archive.record(account, &events).await.and(save_restrictions(cx, &archive, account).await);
+            let recorded = save_restrictions(cx, &archive, account).await.and(archive.record(account, &events).await);
             if recorded.is_ok() {
                 self.pending.remove(&account);
             }

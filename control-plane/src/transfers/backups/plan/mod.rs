@@ -35,7 +35,7 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(cx, id).await?;
     let events = history::events(&cx.directory.view().await?, id)?;
-    let Survey { stored, hiding: damage } = archive.survey(id, events).await?;
+    let Survey { stored, hiding: damage, .. } = archive.survey(id, events).await?;
     let missing =
         last.filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
     let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last.at)));
@@ -72,6 +72,9 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
             };
             let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
+            if known.is_none() && stored.purged {
+                restrictions::lift_deletion(&cx.directory, id).await?;
+            }
             // An account that was purged must return at an epoch that its tombstone does not cover.
             let view = cx.directory.view().await?;
             let tombstone = read::tombstones::account(&view, id)?;

@@ -2,17 +2,17 @@
 
 use super::propose;
 use crate::{
-    accounts::plan::{lost_changes, restrictions},
+    accounts::plan::restrictions,
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, format::V12, read},
     transfers::backups::{
-        archive::{Archive, BackupError, Chain, Note},
+        archive::{Archive, BackupError, Note, Summary},
         command::BackupCommand,
     },
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
-use bulkhead_model::{AccountId, CellId, FleetId, Timestamp, restrictions::Subject};
+use bulkhead_model::{AccountId, CellId, FleetId, Timestamp};
 use bulkhead_replica::Reader;
 use serde::Deserialize;
 
@@ -100,49 +100,14 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
     Ok(())
 }
 
-/// The newest backup in the target, and its position in its cell's feed. A recovered directory may know neither
-/// of it nor of its restrictions, so those are imported. `cell` is about to serve the account.
+/// The newest backup in the target. A recovered directory may know neither of it nor of its restrictions, so those are
+/// imported.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
     account: AccountId,
-    cell: &CellId,
-) -> Result<Option<(BackupPoint, Option<u64>)>, BackupError> {
+) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
     let archive = Archive::open(target, &cx.env).await?;
     restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
-    close_if_purged(cx, &archive, account, cell).await?;
-
-    for (name, _) in archive.chains(account).await?.into_iter().rev() {
-        let chain = Chain::load(&archive, account, name).await?;
-        if let Some(damage) = &chain.damage {
-            return Err(damage.clone());
-        }
-        if let Some(point) = chain.points().pop() {
-            let position = chain.summaries[point.index as usize].0.read_to();
-            return Ok(Some((point, position)));
-        }
-    }
-    Ok(None)
-}
-
-/// Suspends an account whose purge only the target remembers.
-async fn close_if_purged(
-    cx: &Context,
-    archive: &Archive,
-    account: AccountId,
-    cell: &CellId,
-) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
-    if !read::is_on_hold(&view)? || read::tombstones::account(&view, account)?.is_some() {
-        return Ok(());
-    }
-    drop(view);
-
-    let Some(purged_at) = archive.purged_at(account).await? else { return Ok(()) };
-    // A restore records a loss.
-    let is_restored = lost_changes::losses(&cx.cells.restrictions(cell, account).await?).any(|(_, at)| at > purged_at);
-    if !is_restored {
-        restrictions::impose(&cx.directory, account, vec![Subject::Deletion], purged_at).await?;
-    }
-    Ok(())
+    archive.last_backup(account).await
 }

@@ -6,15 +6,15 @@ use crate::{
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
     transfers::{
-        backups::{self, plan::target::last_backup},
+        backups::{self, archive::Summary, plan::target::last_backup},
         moves,
     },
 };
-
 use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::Presence;
 
-/// Refuses the failover if the backup may have changes from `home` that the copy in `to` lacks. If the failover is
-/// forced, returns a warning instead.
+/// Refuses the failover if the backup may have changes that the copy in `to` lacks. If the failover is forced, returns
+/// a warning instead.
 pub(super) async fn compare(
     cx: &Context,
     account: AccountId,
@@ -26,22 +26,31 @@ pub(super) async fn compare(
     let standby = read::moves::copy(&view, account, to)?.and_then(|copy| copy.standby);
     let in_sync = standby.and_then(|standby| standby.in_sync).map(|in_sync| in_sync.at);
     let recorded = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+    let epoch = read::account(&view, account)?.map(|record| record.epoch);
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
 
     let Some(target) = backups::plan::target::current(cx, to).await? else { return Ok(None) };
 
-    let copied_to = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?.read_to;
-    // A standby that is waiting for its rebuild has a position in the feed of an earlier cell.
-    let is_comparable = cx.cells.source_of_copy(to, account).await?.is_none_or(|source| source == *home);
-    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account, to))).await;
-    let (last, finding) = match (stored, recorded) {
-        (Ok(Ok(Some((last, backed_up_to)))), _) => {
-            if last.cell != *home || is_comparable && backed_up_to <= copied_to {
-                return Ok(None);
-            }
-            (last, "is newer")
+    let copy = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?;
+    let source = cx.cells.source_of_copy(to, account).await?.unwrap_or_else(|| home.clone());
+    let is_newer = |backup: &Summary| {
+        if backup.cell == source {
+            return backup.read_to() > copy.read_to;
         }
+        // A standby that is waiting for its rebuild still follows an earlier cell. The backup may also be from a later
+        // cell, which a recovered directory has forgotten.
+        let followed = match copy.presence {
+            Presence::Copy { began } => epoch.filter(|_| source == *home).max(Some(began)),
+            _ => epoch,
+        };
+        backup.cell == *home || followed.is_some_and(|epoch| backup.epoch > epoch)
+    };
+
+    let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let (last, finding) = match (stored, recorded) {
+        (Ok(Ok(Some((last, summary)))), _) if is_newer(&summary) => (last, "is newer"),
+        (Ok(Ok(Some(_))), _) => return Ok(None),
         // The target may be in the region that has failed.
         (_, Some(last)) if last.cell == *home && in_sync <= Some(last.at) => (last, "cannot be read, and may be newer"),
         (Ok(Err(_)) | Err(_), _) if is_on_hold => {

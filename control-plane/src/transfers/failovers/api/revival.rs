@@ -4,7 +4,7 @@
 
 use super::copies::{self, refused};
 use crate::{
-    accounts::plan::deliver::deliver,
+    accounts::plan::{deliver::deliver, restrictions},
     context::Context,
     directory::{caller, read, record::moves::Phase, rules::account::unique_email},
     http::error::Failure,
@@ -128,7 +128,9 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     // This makes a copy of an account that a deposed cell has fenced, and leaves any other copy as it is.
     link.order(Order::Keep { epoch: began }, Terms::default()).await.map_err(failed)?;
     // A purge has left a tombstone for every bucket.
-    if purged_at.is_none() {
+    if purged_at.is_some() {
+        restrictions::lift_deletion(&cx.directory, id).await?;
+    } else {
         let deleted = names::deleted(cx, link, held, began).await.map_err(failed)?;
         link.call::<Status>(&deleted).await.map_err(failed)?;
     }

@@ -5,7 +5,7 @@ use super::{
     propose,
 };
 use crate::{
-    accounts::plan::lost_changes,
+    accounts::plan::{lost_changes, restrictions},
     context::{
         Context,
         rounds::{PerCell, Round},
@@ -77,6 +77,9 @@ async fn has_data(cx: &Context, cell: &CellId, node: &CellNode) -> bool {
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+    let tombstones = cx.cells.held_tombstones(cell).await?;
+    restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
+
     let mut result = Ok(());
     for copy in cx.cells.held_copies(cell).await? {
         if copy.is_complete && copy.kind != CopyKind::Fenced {
