@@ -113,6 +113,8 @@ pub const RUNNING_RESTORES: &str = "restoring/";
 pub const ENDED_RESTORES: &str = "restored/";
 /// The key in [`META`] of [`super::record::backups::TargetChanged`].
 pub const TARGET_CHANGED_KEY: &[u8] = b"target-changed";
+/// The key in [`META`] of [`super::record::backups::BackupsStopped`].
+pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
 /// Prefix of the key of an account's last drill that was overwritten in [`ENDED_RESTORES`]. Since version 12.
 pub const KEPT_DRILLS: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].

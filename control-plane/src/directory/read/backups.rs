@@ -3,7 +3,7 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, RestoreRecord, TargetChanged},
+    record::backups::{BackupPlan, BackupsStopped, RestoreRecord, TargetChanged},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
@@ -41,4 +41,10 @@ pub fn latest_restore(view: &dyn Reader, account: AccountId) -> Result<Option<Re
 /// Whether a restore or a drill has a copy of the account in this cell.
 pub fn has_copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
     Ok(restoring(view, account)?.and_then(|record| record.copy).is_some_and(|(of, _)| of == *cell))
+}
+
+/// When backups were last stopped, or zero if they never were.
+pub fn last_stop(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let BackupsStopped(at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
+    Ok(at)
 }

@@ -4,9 +4,13 @@ use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// When the backup target or one of its options was last set, or backups were last stopped. Since version 13.
+/// When the backup target or one of its options was last set. Since version 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetChanged(pub Timestamp);
+
+/// When the backups of an account or a scope were last stopped. Since version 13.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupsStopped(pub Timestamp);
 
 /// What is backed up, and where to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -49,8 +49,9 @@ pub struct Notes {
     /// The cells that are in service.
     cells: Vec<CellId>,
     backup_target: Option<BackupTarget>,
-    /// When the target or one of its options was last set, or backups were last stopped.
+    /// When the target or one of its options was last set.
     backup_target_since: Timestamp,
+    backups_stopped_at: Timestamp,
     backup_scopes: Vec<BackupScope>,
     /// The first accounts that are backed up. A cell knows that of its own accounts only after their first backup there.
     backed_up: Vec<AccountId>,
@@ -95,6 +96,7 @@ impl Notes {
             backed_up: scheduled.into_iter().filter(|(_, record)| !record.is_stopped).map(|(id, _)| id).collect(),
             backup_target: plan.target,
             backup_target_since: read::backups::target_changed(view)?,
+            backups_stopped_at: read::backups::last_stop(view)?,
             backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
             restrictions: read::restrictions(view, None)?,
             settings: settings::read::settings(view)?.into_iter().map(noted).collect(),
@@ -188,10 +190,7 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     let notes = newest(reports);
     let plan = read::backups::plan(view)?;
     let is_later = plan.target.is_none() || read::backups::target_changed(view)? < notes.backup_target_since;
-    let mut backups = if is_later { later_stops(view, &notes)? } else { Vec::new() };
-    // The directory may have stopped backups since these notes were sent.
-    let is_outdated = read::backups::target_changed(view)? > notes.backup_target_since;
-    let notes = if is_outdated { Notes::default() } else { notes };
+    let mut backups = later_stops(view, &notes)?;
     let target = notes.backup_target.filter(|_| is_later);
     if target.is_some() || plan.target.is_some() {
         backups.extend(
@@ -223,8 +222,15 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     Ok(backups.into_iter().map(Proposal::from).chain(undo_days.into_iter().map(Proposal::from)).collect())
 }
 
-/// The commands that stop the backups which the directory has, and the later `notes` no longer list.
+/// The commands that repeat the stops of backups which the directory has missed.
 fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, StoreError> {
+    let records = backups::read::all(view)?;
+    // A directory that went back unnoticed may have started backups again.
+    let last_backup = records.iter().filter_map(|(_, record)| Some(record.backup.last.as_ref()?.at)).max();
+    if read::backups::last_stop(view)?.max(last_backup.unwrap_or_default()) >= notes.backups_stopped_at {
+        return Ok(Vec::new());
+    }
+
     let mut commands = Vec::new();
     for scope in read::backups::plan(view)?.scopes {
         if notes.backup_scopes.len() < NOTED_CELLS_MAX && !notes.backup_scopes.contains(&scope) {
@@ -234,7 +240,7 @@ fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, S
 
     if notes.lists_all_backed_up {
         let listed = BTreeSet::from_iter(&notes.backed_up);
-        let all = backups::read::all(view)?.into_iter().map(|(account, _)| account);
+        let all = records.into_iter().map(|(account, _)| account);
         let stopped: Vec<_> = all.filter(|account| !listed.contains(account)).collect();
         let stop = |some: &[AccountId]| BackupCommand::StopBackups { accounts: some.to_vec() };
         commands.extend(stopped.chunks(ACCOUNTS_PER_COMMAND).map(stop));

@@ -8,7 +8,7 @@ use crate::{
         format::V13,
         keys, read,
         record::{
-            backups::{BackupPlan, RestoreRecord, TargetChanged},
+            backups::{BackupPlan, BackupsStopped, RestoreRecord, TargetChanged},
             gone::ReservedName,
         },
     },
@@ -34,7 +34,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
         }
         BackupCommand::SetBackupScope { scope, is_wanted } => {
             if !is_wanted {
-                note_stop(set)?;
+                note_stop(set);
             }
             plan.scopes.retain(|known| *known != scope);
             plan.scopes.extend(is_wanted.then_some(scope));
@@ -42,7 +42,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
         }
         BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
-            note_stop(set)?;
+            note_stop(set);
             for account in accounts {
                 if let Some(record) = super::read::backup(set.view, account)? {
                     set.note_change_of(format!("backups of account {account}"));
@@ -86,12 +86,11 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Lets a recovery see that its snapshot is older than the stop. When the recovery repeats a stop, the time stays.
-fn note_stop(set: &mut ChangeSet<'_>) -> Result<(), StoreError> {
-    if set.format >= V13 && !read::is_on_hold(set.view)? {
-        set.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(set.time()));
+/// Lets a recovery see that its snapshot is older than the stop.
+fn note_stop(set: &mut ChangeSet<'_>) {
+    if set.format >= V13 {
+        set.put(keys::META, keys::BACKUPS_STOPPED_KEY.into(), &BackupsStopped(set.time()));
     }
-    Ok(())
 }
 
 fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {

@@ -10,6 +10,7 @@ use crate::fleet::{
     tenant::Request,
 };
 use async_trait::async_trait;
+use bulkhead_model::api::cell::Timers;
 use std::collections::BTreeSet;
 
 const TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
@@ -67,10 +68,17 @@ impl Feature for Replication {
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        versions(fleet, "PENDING")
-            .await
-            .first()
-            .map_or(Ok(()), |write| Err(format!("{} is not replicated", write.name())))
+        let Some(write) = versions(fleet, "PENDING").await.into_iter().next() else { return Ok(()) };
+
+        // Replication waits while the ACLs or tags of a bucket's objects are paused.
+        let id = fleet.id(write.account);
+        let timers = fleet.show::<Vec<Timers>>(&format!("account timers {id}")).await?;
+        if timers.iter().any(|timers| !timers.paused_object_access.is_empty()) {
+            oracle::check_risk_reported(fleet, format!("paused rules of account {id}")).await;
+            let confirm = format!("account timers {id} --confirm --object-access --yes");
+            fleet.command("confirm-object-access", write.account, confirm).await;
+        }
+        Err(format!("{} is not replicated", write.name()))
     }
 
     async fn check(&self, fleet: &Fleet) {
