@@ -118,9 +118,13 @@ impl World {
     fn lengths(&self) -> BTreeMap<String, u64> {
         let paths = files::children(self.dir.path()).expect("listable");
         let wal = paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
-        wal.map(|path| {
+        wal.filter_map(|path| {
             let name = path.file_name().expect("a name").to_string_lossy().into_owned();
-            (name, path.metadata().expect("a length").len())
+            match path.metadata() {
+                // The log deletes purged files in the background.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+                metadata => Some((name, metadata.expect("a length").len())),
+            }
         })
         .collect()
     }
