@@ -78,8 +78,9 @@ impl Trust {
         for subject in read::restrictions(view, None)?.imposed() {
             if let Subject::MisusedToken(name) = subject {
                 conflicts.push(format!(
-                    "token {name} made changes after its revocation. Any access that it granted was withdrawn. Review \
-                     its changes with `bulkhead audit`, then run `bulkhead control-plane recovery --finish`"
+                    "token {name} made changes after its revocation. Only its resumptions, undeletions, root access \
+                     keys and added regions were undone. Review all its changes with `bulkhead audit`, then run \
+                     `bulkhead control-plane recovery --finish`"
                 ));
             }
         }
