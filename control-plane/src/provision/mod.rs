@@ -17,7 +17,7 @@ pub mod reports;
 pub mod terraform;
 pub mod tokens;
 
-use crate::directory::{Directory, DirectoryError, record::Cell};
+use crate::directory::{Directory, DirectoryError, read, record::Cell};
 use blueprints::Blueprints;
 use bulkhead_api::CellNode;
 use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
@@ -103,6 +103,7 @@ pub struct Provisioner {
     pub blueprints: Blueprints,
     pub certifications: Certifications,
     pub nodes: Arc<dyn Nodes>,
+    directory: Directory,
     tokens: Tokens,
     /// Has a directory for each cell.
     cells: PathBuf,
@@ -158,7 +159,20 @@ impl Provisioner {
             }
         };
         let region = region.clone();
-        Self { blueprints, certifications, nodes, tokens, cells, region, local, hosts, supervisors, programs }
+        let directory = directory.clone();
+        Self {
+            blueprints,
+            certifications,
+            nodes,
+            directory,
+            tokens,
+            cells,
+            region,
+            local,
+            hosts,
+            supervisors,
+            programs,
+        }
     }
 
     /// Has a simulation start, stop and upgrade the nodes, if there is one.
@@ -180,12 +194,15 @@ impl Provisioner {
         self.tokens.clone()
     }
 
-    /// The blueprint of a cell.
+    /// The blueprint of a cell. The directory's copy comes first, because a new leader may not have the file yet.
     ///
     /// # Errors
     /// When the blueprint was changed and the cell has no copy. The same holds for all calls below that need the blueprint.
     pub fn blueprint(&self, id: &CellId, cell: &Cell) -> Result<Blueprint, ProvisionError> {
-        self.blueprints.of(id, &cell.blueprint, &cell.blueprint_hash)
+        match read::blueprint(&self.directory.local_view(), &cell.blueprint_hash)? {
+            Some(record) => Ok(Blueprint::parse(&record.text)?),
+            None => self.blueprints.of(id, &cell.blueprint, &cell.blueprint_hash),
+        }
     }
 
     /// When a cell of this machine was requested, according to its files. Only a record with that time may change or remove those files.

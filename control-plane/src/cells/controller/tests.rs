@@ -269,16 +269,18 @@ async fn who_leads_next_has_the_blueprint_that_a_cell_was_requested_with() {
     fs::remove_dir_all(&own).expect("it has one");
     one_life(&world, &local).await;
     fs::write(dir.path().join("dev.toml"), BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
-    assert_eq!(local.blueprint(&c2(), &cell).expect("its own copy").hash(), cell.blueprint_hash);
+    let copy = local.blueprints.of(&c2(), "dev", &cell.blueprint_hash).expect("its own copy");
+    assert_eq!(copy.hash(), cell.blueprint_hash);
     // A third machine: it has only the changed file.
     fs::remove_dir_all(&own).expect("it has one");
-    assert!(local.blueprint(&c2(), &cell).is_err());
+    assert_eq!(local.blueprint(&c2(), &cell).expect("before the first pass").hash(), cell.blueprint_hash);
     let (view, cells) =
         (world.cx.directory.local_view(), vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })]);
     let in_use = local.blueprints.in_use("dev", &view, &cells).expect("out of the directory").expect("used");
     assert_eq!(in_use.hash(), cell.blueprint_hash);
     one_life(&world, &local).await;
-    assert_eq!(local.blueprint(&c2(), &cell).expect("out of the directory").hash(), cell.blueprint_hash);
+    let copy = local.blueprints.of(&c2(), "dev", &cell.blueprint_hash).expect("written by the pass");
+    assert_eq!(copy.hash(), cell.blueprint_hash);
     end_all(&Processes::new(dir.path().join("run")), &world).await;
 }
 
