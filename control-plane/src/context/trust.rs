@@ -29,6 +29,8 @@ struct State {
     read: BTreeSet<CellId>,
     /// The cells that have not been compared yet, because they did not answer.
     silent: BTreeSet<CellId>,
+    /// Whether restrictions and bucket names are being imported from the backup target. Only the leader knows.
+    is_reading_backups: bool,
 }
 
 impl Trust {
@@ -78,9 +80,9 @@ impl Trust {
         for subject in read::restrictions(view, None)?.imposed() {
             if let Subject::MisusedToken(name) = subject {
                 conflicts.push(format!(
-                    "token {name} made changes after its revocation. Only its resumptions, undeletions, root access \
-                     keys and added regions were undone. Review all its changes with `bulkhead audit`, then run \
-                     `bulkhead control-plane recovery --finish`"
+                    "token {name} made changes after its revocation. Its resumptions, undeletions, access keys and \
+                     added regions were undone. Review its other changes, and the use of those keys, with `bulkhead \
+                     audit`, then run `bulkhead control-plane recovery --finish`"
                 ));
             }
         }
@@ -137,6 +139,14 @@ impl Trust {
 
     pub fn set_silent(&self, cells: BTreeSet<CellId>) {
         self.state.lock().silent = cells;
+    }
+
+    pub fn is_reading_backups(&self) -> bool {
+        self.state.lock().is_reading_backups
+    }
+
+    pub fn set_reading_backups(&self, is_reading: bool) {
+        self.state.lock().is_reading_backups = is_reading;
     }
 
     /// Ends the first comparison of this process.

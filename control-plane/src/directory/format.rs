@@ -5,7 +5,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, BackupsStopped, RestoreRecord, TargetChanged},
+        backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
         fleet::{Fleet, Hold},
         generation::Generation,
         gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
@@ -90,7 +90,7 @@ records! {
     StoredRestrictions => "restrictions",
     WrittenOffCell => "written-off cell",
     TargetChanged => "time of the backup target",
-    BackupsStopped => "last stop of backups",
+    ScheduleChanged => "last stop of backups",
     ReservedName => "reserved bucket name";
 }
 

@@ -113,7 +113,8 @@ pub const RUNNING_RESTORES: &str = "restoring/";
 pub const ENDED_RESTORES: &str = "restored/";
 /// The key in [`META`] of [`super::record::backups::TargetChanged`].
 pub const TARGET_CHANGED_KEY: &[u8] = b"target-changed";
-/// The key in [`META`] of [`super::record::backups::BackupsStopped`].
+/// The keys in [`META`] of [`super::record::backups::ScheduleChanged`].
+pub const BACKUPS_STARTED_KEY: &[u8] = b"started-backups";
 pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
 /// Prefix of the key of an account's last drill that was overwritten in [`ENDED_RESTORES`]. Since version 12.
 pub const KEPT_DRILLS: &str = "drilled/";

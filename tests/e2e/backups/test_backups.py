@@ -91,17 +91,20 @@ def test_damage_starts_a_new_chain_and_every_restore_can_be_cancelled(fleet):
     [pack] = Path(fleet.backups, account.id, points(fleet, account)[-1]["chain"]).glob("packs/*.pack")
     aside = pack.rename(pack.with_suffix(".aside"))
     pack.mkdir()
-    account.s3.delete_object(Bucket="data", Key="k0")
 
     def cancel(*restore):
         fleet.run("backup", *restore, "--wait", 0)
         assert "cancelled it" in fleet.run("backup", "cancel", account.id).output
 
-    cancel("restore", account.id, "--bucket", "data")
     cancel("drill", account.id)
 
+    # A restore of objects would use the blob that the cell still has, so it needs a stopped cell to wait for.
+    home, other = account.cell(), account.other_cell()
+    fleet.nodes("stop", home)
+    cancel("restore", account.id, "--bucket", "data")
+    fleet.nodes("start", home)
+
     # While the cell of the copy is down, the cancellation is not reported as done.
-    other = account.other_cell()
     fleet.run("backup", "drill", account.id, "--wait", 0)
     fleet.nodes("stop", other)
     assert "written off" in fleet.fails("backup", "cancel", account.id, "--wait", 1)

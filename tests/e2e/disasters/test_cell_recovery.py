@@ -199,6 +199,30 @@ def test_target_of_a_move_back_is_offered_if_it_is_newer_than_the_recovered_sour
     account.assert_holds("data", bodies)
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("decision", ["failover", "cancel"])
+def test_target_of_a_first_move_is_offered_if_it_is_newer_than_the_recovered_source(fleet, account, bodies, decision):
+    source, target = account.cell(), account.other_cell()
+    stop_third_node(fleet, source)
+    later = account.fill("data", 2, prefix="later")
+    # The second step records the beginning of the cutover, so the copy is complete.
+    abort_at_step(fleet, 2, "account", "move", account.id, "--to", target)
+    leave_only_outdated_node(fleet, source)
+    fleet.control_plane("start")
+    wait_for_plan(fleet, source)
+
+    report = fleet.run("cell", "recover", source, "--yes", check=False).output
+
+    assert f"account failover {account.id} --to {target} --force" in report
+    if decision == "failover":
+        fleet.run("account", "failover", account.id, "--to", target, "--force", "--yes")
+        account.assert_holds("data", bodies | later)
+    else:
+        fleet.run("account", "moves", "cancel", account.id, "--wait", 0, check=False)
+        wait("the account", lambda: fleet.run("cell", "recover", source, "--yes"))
+        account.assert_holds("data", bodies)
+
+
 def test_standby_is_rebuilt_if_its_cell_has_lost_the_switchover(fleet, account, bodies):
     source = account.cell()
     fleet.standby(account)

@@ -184,16 +184,36 @@ def test_timers_are_paused_if_only_a_backup_remembers_a_failover(fleet, account)
     assert "lifecycle rules are paused" in report and "deletions are paused" in report
 
 
-@pytest.mark.parametrize("target", ["readable", "unreadable"])
+def wait_for_history(fleet):
+    """Events are recorded in rounds, so earlier ones have been handled once a later purge appears in the target."""
+    later = wait("a new account", lambda: fleet.account("later"))
+    back_up(fleet, later)
+    fleet.purge(later)
+    wait("the later purge in the target", lambda: any(Path(fleet.backups, later.id).rglob("purged.*")))
+
+
+@pytest.mark.parametrize("target", ["readable", "unreadable", "earlier_format", "failed_restore"])
 def test_purge_that_only_the_backup_target_knows_survives_a_cell_recovery(fleet, account, target):
-    home = account.cell()
+    home, other = account.cell(), account.other_cell()
     account.bucket("data")
+    account.fill("data", 1)
     back_up(fleet, account)
     older = snapshot(fleet)
     stop_third_node(fleet, home)
     write(account)
     fleet.purge(account)
     wait("the purge in the target", lambda: any(Path(fleet.backups).rglob("purged.*")))
+    if target == "earlier_format":
+        for file in Path(fleet.backups, account.id).rglob("*.restrictions"):
+            file.unlink()
+    if target == "failed_restore":
+        for pack in Path(fleet.backups, account.id).rglob("*.pack"):
+            pack.write_bytes(bytes(pack.stat().st_size))
+        fleet.fails("backup", "restore", account.id, "--to", other, "--yes")
+        # A new leader saves the restrictions of purged accounts again.
+        fleet.control_plane("stop")
+        fleet.control_plane("start")
+        wait_for_history(fleet)
     fleet.run("node", "kill", f"{home}-1", f"{home}-2")
     unmounted = Path(fleet.dir, "unmounted")
     if target == "unreadable":
@@ -242,6 +262,8 @@ def test_access_that_a_revoked_token_grants_during_a_recovery_is_withdrawn(fleet
     suspended = Account(fleet, fleet.json("account", "create", "--name", "a", "--email", "a@example.org", "--region", FAR))
     other = Account(fleet, fleet.json("account", "create", "--name", "b", "--email", "b@example.org", "--region", FAR))
     fleet.run("account", "suspend", suspended.id)
+    wait("the user", lambda: fleet.run("user", "create", other.id, "reader"))
+    other.client("iam").put_user_policy(UserName="reader", PolicyName="own", PolicyDocument=policy(allow("s3:*", "*")))
     older = snapshot(fleet)
     fleet.nodes("kill", "c3")
     fleet.run("token", "revoke", "former")
@@ -251,8 +273,8 @@ def test_access_that_a_revoked_token_grants_during_a_recovery_is_withdrawn(fleet
     fleet.nodes("start", "c3")
     recover_directory_on_hold(fleet, older)
     fleet.run(*former, "account", "resume", suspended.id)
-    key = fleet.json(*former, "key", "create", other.id)
-    intruders = [suspended.s3, with_key(other, key["access_key_id"], key["secret_access_key"]).s3]
+    keys = [fleet.json(*former, "key", "create", other.id), fleet.json(*former, "user", "key", "create", other.id, "reader")]
+    intruders = [suspended.s3] + [with_key(other, key["access_key_id"], key["secret_access_key"]).s3 for key in keys]
     wait("the access", lambda: all(s3.list_buckets() for s3 in intruders))
 
     fleet.nodes("start", "c1")
@@ -369,11 +391,7 @@ def test_older_directory_does_not_repeat_the_purge_of_a_restored_account_in_the_
     wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes"))
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
 
-    # Events are recorded in rounds, so the first purge has been handled once a later one appears.
-    later = wait("a new account", lambda: fleet.account("later"))
-    back_up(fleet, later)
-    fleet.purge(later)
-    wait("the later purge in the target", lambda: any(Path(fleet.backups, later.id).rglob("purged.*")))
+    wait_for_history(fleet)
     fleet.run("backup", "restore", "--all", "--yes", check=False)
 
     assert fleet.json("account", "show", account.id)["cell"] == other

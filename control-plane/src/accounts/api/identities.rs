@@ -101,7 +101,12 @@ async fn change(cx: &Context, account: &str, change: UserChange) -> Result<Users
         UserChange::CreateKey { user, .. } => ("CreateUserKey", user),
         UserChange::DeleteKey { user, .. } => ("DeleteUserKey", user),
     };
-    audit(cx, what, format!("user {user} of account {account}")).await;
+    let mut target = format!("user {user} of account {account}");
+    // A recovery disables the key if the caller's token turns out to have been revoked.
+    if let UsersChanged::Key(key) = &changed {
+        target = format!("key {} of {target}", key.access_key_id);
+    }
+    audit(cx, what, target).await;
     Ok(changed)
 }
 

@@ -8,7 +8,7 @@ use crate::directory::{
 };
 use bulkhead_api::Role;
 use bulkhead_model::{
-    AccountId, Timestamp,
+    AccessKeyId, AccountId, Timestamp,
     api::control_plane::AccountState,
     restrictions::{Restrictions, Subject},
 };
@@ -63,13 +63,22 @@ pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictio
 /// `revoked` has the time of each token's revocation.
 fn find_misuse(view: &dyn Reader, mut revoked: BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
     let mut misuse = Misuse::default();
-    for (_, change) in read::audit(view, 0, usize::MAX)? {
+    let changes = read::audit(view, 0, usize::MAX)?;
+    // The entries that show a token's changes may have been trimmed.
+    if let Some((_, oldest)) = changes.first().filter(|(number, _)| *number > 1) {
+        misuse.tokens.extend(revoked.iter().filter(|(_, at)| **at < oldest.at).map(|(name, _)| name.clone()));
+    }
+
+    for (_, change) in changes {
         let Some(&revoked_at) = revoked.get(&change.who).filter(|at| **at < change.at) else { continue };
 
         if let Some(name) = change.target.strip_prefix("token ").filter(|_| change.after.is_some()) {
             revoked.insert(name.to_owned(), revoked_at);
         }
-        if let Some((account, subjects)) = account_withdrawals(&change).or_else(|| key_withdrawal(&change)) {
+        let withdrawal = account_withdrawals(&change)
+            .or_else(|| root_key_withdrawal(&change))
+            .or_else(|| user_key_withdrawal(&change));
+        if let Some((account, subjects)) = withdrawal {
             misuse.withdrawals.entry(account).or_default().extend(subjects);
         }
         misuse.tokens.insert(change.who);
@@ -92,7 +101,7 @@ fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)
 }
 
 /// Disables a root access key that was created or enabled.
-fn key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
+fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
     let id = change.target.strip_prefix("key ")?.parse().ok()?;
     let before: Option<Key> = parse(change.before.as_deref());
     let after: Key = parse(change.after.as_deref())?;
@@ -101,6 +110,73 @@ fn key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
     is_granted.then(|| (after.account, vec![Subject::DisabledKey(id)]))
 }
 
+/// Disables an access key that was created for a user.
+fn user_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
+    let (id, _) = change.target.strip_prefix("key ")?.split_once(" of user ")?;
+    let id: AccessKeyId = id.parse().ok()?;
+    Some((id.account()?, vec![Subject::DisabledKey(id)]))
+}
+
 fn parse<T: DeserializeOwned>(record: Option<&str>) -> Option<T> {
     serde_json::from_str(record?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        accounts::command::MergeRestrictions,
+        directory::command::Command,
+        machine::tests::{Fleet, account},
+        transfers::standbys::command::StandbyCommand,
+    };
+    use bulkhead_replica::Mutation;
+
+    /// A directory at time 20 whose token `former` was revoked at time 10 without its knowledge.
+    fn fleet() -> Fleet {
+        let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+        fleet.who = Some("other".into());
+        fleet.ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
+        fleet.ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into()] });
+        fleet.ok(Command::SoftDeleteAccount { account: account(1), keep_seconds: 60 });
+        fleet.time = Timestamp(20);
+        fleet
+    }
+
+    /// Returns whether the token is reported as misused.
+    fn import_revocation(fleet: &mut Fleet) -> bool {
+        let mut restrictions = Restrictions::default();
+        restrictions.impose(Subject::Token("digest".into()), Timestamp(10));
+        fleet.who = Some("the recovery".into());
+        fleet.ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+
+        let known = read::restrictions(&fleet.store, None).expect("readable");
+        known.is_imposed(&Subject::MisusedToken("former".into())) == Some(true)
+    }
+
+    #[test]
+    fn undeletion_and_added_region_are_undone() {
+        let mut fleet = fleet();
+        fleet.who = Some("former".into());
+        fleet.ok(Command::UndeleteAccount { account: account(1) });
+        fleet.ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into(), "far".into()] });
+
+        assert!(import_revocation(&mut fleet));
+
+        let record = read::account(&fleet.store, account(1)).expect("readable").expect("the account exists");
+        assert_eq!((record.state, record.regions), (AccountState::Suspended, vec!["near".to_owned()]));
+    }
+
+    #[test]
+    fn token_is_reported_if_the_audit_log_begins_after_its_revocation() {
+        assert!(!import_revocation(&mut fleet()));
+
+        let mut fleet = fleet();
+        let early = read::audit(&fleet.store, 0, usize::MAX).expect("readable");
+        fleet.ok(Command::UndeleteAccount { account: account(1) });
+        let trim = |(number, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::number(number) };
+        fleet.store.write(early.into_iter().map(trim).collect::<Vec<_>>());
+
+        assert!(import_revocation(&mut fleet));
+    }
 }

@@ -5,7 +5,10 @@ use crate::{
     context::Context,
     directory::{DirectoryError, read, record::moves::CopyState},
     limits::CELL_CALL_DEADLINE,
-    transfers::backups::{self, command::BackupCommand},
+    transfers::{
+        backups::{self, command::BackupCommand},
+        standbys::api::copies::position,
+    },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
 use bulkhead_moves::{Presence, Step, call};
@@ -20,8 +23,18 @@ pub(super) async fn find_newer(
 ) -> Result<Option<String>, CellError> {
     let account = unchecked.account;
     let others = candidates(&cx.directory.view().await?, unchecked, has_current_feed).map_err(DirectoryError::from)?;
+    let running = read::moves::running(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
+    let first_move = running.map(|record| record.state).filter(|running| running.keeps.is_none());
+
     for (other, discard) in others {
         let Some(link) = cx.cells.link(&other, account).await?.filter(|_| other != *cell) else { continue };
+        // An incomplete copy cannot serve the account.
+        if let Some(running) = first_move.as_ref().filter(|running| running.to == other)
+            && position(&link, &[Some(running.began)]).await == Ok(None)
+        {
+            continue;
+        }
+
         let is_comparable = has_current_feed && unchecked.followers.contains(&link.follower());
         let finding = match link.status().await {
             Ok(status) if discard.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
@@ -64,8 +77,9 @@ fn candidates(
     }
 
     if let Some(running) = read::moves::running(view, account)?.map(|record| record.state) {
-        // A move back or a switchover has taken over the record of its copy.
-        if running.keeps.is_some() && !matches!(running.step, Step::Switched { .. }) {
+        // The target of a move or a switchover has no record of its copy. A cancelled move cannot end until the
+        // account is served again, and its copy is compared before it is deleted.
+        if !matches!(running.step, Step::Switched { .. } | Step::Resuming { gives_up: Some(_) }) {
             all.push((running.to, Some(format!("moves cancel {account}"))));
         }
     } else if read::is_on_hold(view)? {

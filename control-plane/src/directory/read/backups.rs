@@ -3,7 +3,7 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, BackupsStopped, RestoreRecord, TargetChanged},
+    record::backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
@@ -43,8 +43,14 @@ pub fn has_copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<
     Ok(restoring(view, account)?.and_then(|record| record.copy).is_some_and(|(of, _)| of == *cell))
 }
 
+/// When backups were last started, or zero if they never were.
+pub fn last_start(view: &dyn Reader) -> Result<Timestamp, StoreError> {
+    let ScheduleChanged(at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
+    Ok(at)
+}
+
 /// When backups were last stopped, or zero if they never were.
 pub fn last_stop(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let BackupsStopped(at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
+    let ScheduleChanged(at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
     Ok(at)
 }

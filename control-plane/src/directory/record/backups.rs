@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetChanged(pub Timestamp);
 
-/// When the backups of an account or a scope were last stopped. Since version 13.
+/// When the backups of an account or a scope were last started or stopped. Since version 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupsStopped(pub Timestamp);
+pub struct ScheduleChanged(pub Timestamp);
 
 /// What is backed up, and where to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use super::{Lines, account, cell};
 use crate::{
     accounts::command::MergeRestrictions,
     directory::record::{
-        backups::{BackupsStopped, TargetChanged},
+        backups::{ScheduleChanged, TargetChanged},
         gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
@@ -45,7 +45,7 @@ fn version_13_has_the_bytes_it_was_released_with() {
     misuse.impose(Subject::MisusedToken("a".into()), Timestamp(3));
     lines.add("MisusedToken", &StoredRestrictions(misuse));
     lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
-    lines.add("BackupsStopped", &BackupsStopped(Timestamp(3)));
+    lines.add("ScheduleChanged", &ScheduleChanged(Timestamp(3)));
     lines.command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });
     lines.assert_pinned(include_str!("v13.txt"));
 }

@@ -29,7 +29,12 @@ use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
 use http::{Response, StatusCode};
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// The controller of probes. Each cell has a worker, so that no cell waits for another.
@@ -90,6 +95,8 @@ struct Prober {
     cell: CellId,
     objectives: Slo,
     signer: Option<Signer>,
+    /// Whether the cell has refused the key during this round.
+    is_denied: AtomicBool,
     rotation: Rotation,
     routers: RouterRotation,
     /// The results that the directory does not have yet.
@@ -118,8 +125,8 @@ fn has_failed(outcomes: &[Outcome]) -> bool {
 impl Prober {
     fn new(cx: Context, client: Client, cell: CellId, record: &Cell) -> Result<Self, DirectoryError> {
         let objectives = objectives(&cx.directory.local_view(), record)?;
-        let (rotation, routers, unnoted) = Default::default();
-        Ok(Self { cx, client, cell, objectives, signer: None, rotation, routers, unnoted, noted_well: None })
+        let (is_denied, rotation, routers, unnoted) = Default::default();
+        Ok(Self { cx, client, cell, objectives, signer: None, is_denied, rotation, routers, unnoted, noted_well: None })
     }
 
     async fn round(&mut self, routers: &[SocketAddr]) {
@@ -142,6 +149,10 @@ impl Prober {
             Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return,
             Err(error) => (0..routers.len() * STEPS.len()).map(|_| Outcome::Failed(error.to_string())).collect(),
         };
+        // A cell that was recovered from an older index may lack the account, and creates it when asked for the key.
+        if std::mem::take(self.is_denied.get_mut()) {
+            self.signer = None;
+        }
         self.note(outcomes).await;
     }
 
@@ -180,6 +191,9 @@ impl Prober {
             let (began, (request, body)) = (clock.now(), object.request(kind));
             let answer = signer.send(&self.client, address, request, body, clock.wall(), deadline - began).await;
             let took = clock.now() - began;
+            if answer.as_ref().is_ok_and(|answer| answer.status() == StatusCode::FORBIDDEN) {
+                self.is_denied.store(true, Ordering::Relaxed);
+            }
             metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => step)
                 .record(took);
             if let Err(why) = answer.map_err(|error| error.to_string()).and_then(|answer| check(&answer, &object, kind))
@@ -296,6 +310,24 @@ mod tests {
         let probed = crate::monitoring::read::probed(&world.cx.directory.view().await.expect("a view"), &prober.cell)
             .expect("readable");
         assert_eq!(probed.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
+    }
+
+    #[tokio::test]
+    async fn key_is_requested_again_after_the_cell_has_refused_it() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let router = listener.local_addr().expect("an address");
+        let server = axum::serve(listener, axum::Router::new().fallback(async || StatusCode::FORBIDDEN));
+        let world = World::start().await;
+        let mut prober = prober(&world, "c1").await;
+        prober.signer = Some(Signer::of_probes("secret".into()));
+
+        let routers = [router];
+        tokio::select! {
+            ended = server.into_future() => panic!("the server has stopped: {ended:?}"),
+            () = prober.round(&routers) => {}
+        }
+
+        assert!(prober.signer.is_none());
     }
 
     #[tokio::test]

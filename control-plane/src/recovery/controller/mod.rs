@@ -156,6 +156,12 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
+            // Another account could otherwise claim a bucket name that only the backup of a lost cell has.
+            let may_be_reading = self.trust.is_reading_backups() || !self.directory.replica().is_leader();
+            if may_be_reading && read::hold(&*before)?.is_some() {
+                self.trust.hold(vec!["the leader is reading the backup target".into()], census.conflicts);
+                return Ok(fleet.recovery == Recovery::Done);
+            }
             let commands = notes::reapply(&self.directory.view().await?, &census.reports)?;
             for command in commands {
                 self.propose(command).await?;

@@ -224,10 +224,8 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
 
 /// The commands that repeat the stops of backups which the directory has missed.
 fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, StoreError> {
-    let records = backups::read::all(view)?;
     // A directory that went back unnoticed may have started backups again.
-    let last_backup = records.iter().filter_map(|(_, record)| Some(record.backup.last.as_ref()?.at)).max();
-    if read::backups::last_stop(view)?.max(last_backup.unwrap_or_default()) >= notes.backups_stopped_at {
+    if read::backups::last_stop(view)?.max(read::backups::last_start(view)?) >= notes.backups_stopped_at {
         return Ok(Vec::new());
     }
 
@@ -240,7 +238,7 @@ fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, S
 
     if notes.lists_all_backed_up {
         let listed = BTreeSet::from_iter(&notes.backed_up);
-        let all = records.into_iter().map(|(account, _)| account);
+        let all = backups::read::all(view)?.into_iter().map(|(account, _)| account);
         let stopped: Vec<_> = all.filter(|account| !listed.contains(account)).collect();
         let stop = |some: &[AccountId]| BackupCommand::StopBackups { accounts: some.to_vec() };
         commands.extend(stopped.chunks(ACCOUNTS_PER_COMMAND).map(stop));
@@ -275,4 +273,24 @@ fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<
     let stop = Command::RollBackSetting { setting: UNDO_DAYS.name.into(), expected: None, why };
     let stop = (record.rollout.is_some() && !raised.is_empty()).then_some(stop);
     stop.into_iter().chain(raised.into_iter().map(change)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::{Fleet, account};
+
+    #[test]
+    fn stop_is_repeated_only_if_no_backups_were_started_after_it() {
+        let notes = Notes { backups_stopped_at: Timestamp(20), lists_all_backed_up: true, ..Notes::default() };
+        for (started_at, is_repeated) in [(10, true), (30, false)] {
+            let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+            fleet.time = Timestamp(started_at);
+            fleet.ok(BackupCommand::StartBackups { accounts: vec![account(1)] });
+
+            let commands = later_stops(&fleet.store, &notes).expect("readable");
+
+            assert_eq!(commands.len(), usize::from(is_repeated), "started at {started_at}");
+        }
+    }
 }

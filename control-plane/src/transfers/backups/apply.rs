@@ -8,7 +8,7 @@ use crate::{
         format::V13,
         keys, read,
         record::{
-            backups::{BackupPlan, BackupsStopped, RestoreRecord, TargetChanged},
+            backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
             gone::ReservedName,
         },
     },
@@ -33,16 +33,14 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             (plan.target, plan.revision) = (Some(target), plan.revision + 1);
         }
         BackupCommand::SetBackupScope { scope, is_wanted } => {
-            if !is_wanted {
-                note_stop(set);
-            }
+            record_time(set, if is_wanted { keys::BACKUPS_STARTED_KEY } else { keys::BACKUPS_STOPPED_KEY });
             plan.scopes.retain(|known| *known != scope);
             plan.scopes.extend(is_wanted.then_some(scope));
             set.audit("scopes of backups".into(), Some(&before.scopes), Some(&plan.scopes));
         }
         BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
-            note_stop(set);
+            record_time(set, keys::BACKUPS_STOPPED_KEY);
             for account in accounts {
                 if let Some(record) = super::read::backup(set.view, account)? {
                     set.note_change_of(format!("backups of account {account}"));
@@ -86,10 +84,10 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Lets a recovery see that its snapshot is older than the stop.
-fn note_stop(set: &mut ChangeSet<'_>) {
+/// Lets a recovery see whether the directory or the cells know of the latest start or stop.
+fn record_time(set: &mut ChangeSet<'_>, key: &[u8]) {
     if set.format >= V13 {
-        set.put(keys::META, keys::BACKUPS_STOPPED_KEY.into(), &BackupsStopped(set.time()));
+        set.put(keys::META, key.into(), &ScheduleChanged(set.time()));
     }
 }
 
@@ -102,6 +100,7 @@ fn start(set: &mut ChangeSet<'_>, plan: &mut BackupPlan, accounts: Vec<AccountId
         let known = super::read::backup(set.view, account_id)?;
         if known.as_ref().is_none_or(|known| known.is_stopped) {
             set.note_change_of(format!("backups of account {account_id}"));
+            record_time(set, keys::BACKUPS_STARTED_KEY);
         }
         let is_unusable = known.as_ref().is_some_and(|known| known.is_unusable);
         let backup =

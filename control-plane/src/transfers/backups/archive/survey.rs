@@ -1,8 +1,8 @@
 //! Lists the backups of an account, and applies its [history](super::history) to them.
 
-use super::{Archive, BackupError, Chain, Event, Summary};
+use super::{Archive, BackupError, Chain, Event, Summary, chain};
 use bulkhead_api::{BackupPoint, StoredBackups};
-use bulkhead_model::{AccountId, Epoch};
+use bulkhead_model::{AccountId, Epoch, Timestamp};
 
 pub struct Survey {
     pub stored: StoredBackups,
@@ -54,5 +54,26 @@ impl Archive {
             }
         }
         Ok(None)
+    }
+
+    /// The buckets in the newest backup that can be read.
+    pub async fn bucket_names(&self, account: AccountId) -> Result<Vec<String>, BackupError> {
+        for (name, _) in self.chains(account).await?.into_iter().rev() {
+            let chain = Chain::load(self, account, name).await?;
+            if let Some(point) = chain.summaries.into_iter().rev().find_map(|(summary, _)| summary.point) {
+                return Ok(point.proof.buckets.into_keys().collect());
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// When the account was purged, unless it has been backed up since. `events` are as for [`Archive::survey`].
+    pub async fn purged_at(&self, account: AccountId, events: Vec<Event>) -> Result<Option<Timestamp>, BackupError> {
+        let mut history = self.history(account).await?;
+        history.0.extend(events);
+        let Some((name, _)) = self.chains(account).await?.pop() else { return Ok(history.purged()) };
+
+        let chain = Chain::load(self, account, name).await?;
+        Ok(history.purged().max(chain::began(&chain.name)).filter(|_| history.is_purged(&chain)))
     }
 }

@@ -4,7 +4,6 @@
 //! A failover or a recovery tries that first, but does not wait for a target that may be lost as well.
 
 use crate::{
-    accounts::plan::restrictions,
     context::{Context, controller::Controller},
     directory::{
         changes::{Change, Tracker},
@@ -92,13 +91,8 @@ impl ImportRestrictions {
             Ok(())
         })
     }
-}
 
-impl Job for ImportRestrictions {
-    const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB;
-    type Error = BackupError;
-
-    async fn step(&mut self) -> Result<Duration, BackupError> {
+    async fn import_next(&mut self) -> Result<Duration, BackupError> {
         self.find_new_losses()?;
         let stage = Stage::of(&self.cx.directory.local_view())?;
         self.needs_listing |= stage != self.stage && stage != Stage::Complete;
@@ -118,14 +112,24 @@ impl Job for ImportRestrictions {
         // An account that fails must not hold up the others.
         self.pending.rotate_left(1);
         if let Some(archive) = open_target(&self.cx).boxed().await? {
-            let stored = archive.restrictions(account, true).await?;
-            restrictions::import(&self.cx.directory, account, None, &stored).await?;
+            let stored = backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
             if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
                 reserve_names(&self.cx, &archive, account).boxed().await?;
             }
         }
         self.pending.pop_back();
         Ok(Duration::ZERO)
+    }
+}
+
+impl Job for ImportRestrictions {
+    const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB;
+    type Error = BackupError;
+
+    async fn step(&mut self) -> Result<Duration, BackupError> {
+        let result = self.import_next().await;
+        self.cx.trust.set_reading_backups(result.is_ok() && !self.pending.is_empty());
+        result
     }
 }
 
@@ -138,7 +142,12 @@ impl Controller for ImportRestrictions {
 async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
     let unheard = read::hold(&view)?.map(|hold| hold.unheard).unwrap_or_default();
-    let is_served = read::account(&view, account)?.is_some_and(|record| !unheard.contains(&record.cell));
+    let is_served = match read::account(&view, account)? {
+        Some(record) if !unheard.contains(&record.cell) => {
+            read::cell(&view, &record.cell)?.is_some_and(|cell| is_routed(&cell.state))
+        }
+        Some(_) | None => false,
+    };
     if is_served
         || read::tombstones::purged(&view, account)?.is_some()
         || cx.directory.replica().version() < format::V13
@@ -147,13 +156,8 @@ async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> R
     }
     drop(view);
 
-    let point = match archive.last_backup(account).await {
-        // The restore reports the damage.
-        Err(BackupError::Damaged { .. }) => None,
-        last => last?.and_then(|(_, summary)| summary.point),
-    };
     let mut names = Vec::new();
-    for name in point.into_iter().flat_map(|point| point.proof.buckets.into_keys()) {
+    for name in archive.bucket_names(account).await? {
         if read::bucket(&cx.directory.local_view(), &name)?.is_none() {
             names.push(name);
         }

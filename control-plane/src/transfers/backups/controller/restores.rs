@@ -5,7 +5,7 @@
 
 use super::jobs::{self, access, unavailable};
 use crate::{
-    accounts::plan::deliver::deliver,
+    accounts::plan::{deliver::deliver, restrictions},
     context::Context,
     directory::{
         command::{
@@ -29,7 +29,7 @@ use crate::{
                 reader::{LostBlobs, Selection, leave_out},
             },
             command::BackupCommand,
-            plan::{propose, target},
+            plan::{history, propose, target},
             task::{Report, RestoreAccount, RestoreObjects, Restoring},
         },
         moves::plan::pace,
@@ -149,7 +149,12 @@ async fn attempt(
     if is_drill {
         return Ok(standby::forget(&link).await?);
     }
+    let events = history::events(&cx.directory.view().await?, account)?;
+    let is_purged = open(cx).await?.purged_at(account, events).boxed().await?.is_some();
     check_wanted(cx, account)?;
+    if is_purged {
+        restrictions::lift_deletion(&cx.directory, account).await?;
+    }
     activate(cx, &link, Source::Backup(restore.point.at), began, taken).await?;
     adopt(cx, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
 }

@@ -72,9 +72,6 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
             };
             let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
-            if known.is_none() && stored.purged {
-                restrictions::lift_deletion(&cx.directory, id).await?;
-            }
             // An account that was purged must return at an epoch that its tombstone does not cover.
             let view = cx.directory.view().await?;
             let tombstone = read::tombstones::account(&view, id)?;

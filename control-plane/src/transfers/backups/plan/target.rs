@@ -12,7 +12,10 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
-use bulkhead_model::{AccountId, CellId, FleetId, Timestamp};
+use bulkhead_model::{
+    AccountId, CellId, FleetId, Timestamp,
+    restrictions::{Restrictions, Subject},
+};
 use bulkhead_replica::Reader;
 use serde::Deserialize;
 
@@ -108,6 +111,27 @@ pub async fn last_backup(
     account: AccountId,
 ) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
     let archive = Archive::open(target, &cx.env).await?;
-    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
+    import_restrictions(cx, &archive, account).await?;
     archive.last_backup(account).await
+}
+
+/// Merges the target's restrictions of an account into the directory, and returns them.
+pub async fn import_restrictions(
+    cx: &Context,
+    archive: &Archive,
+    account: AccountId,
+) -> Result<Restrictions, BackupError> {
+    let mut stored = archive.restrictions(account, true).await?;
+
+    // A purge from before directory format 13 is recorded only in the account's history.
+    let view = cx.directory.view().await?;
+    let is_deletion_known = stored.merge(&read::restrictions(&view, Some(account))?).get(&Subject::Deletion).is_some()
+        || read::tombstones::account(&view, account)?.is_some();
+    drop(view);
+    if !is_deletion_known && let Some(at) = archive.purged_at(account, Vec::new()).await? {
+        stored.impose(Subject::Deletion, at);
+    }
+
+    restrictions::import(&cx.directory, account, None, &stored).await?;
+    Ok(stored)
 }

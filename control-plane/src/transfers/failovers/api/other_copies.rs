@@ -5,13 +5,10 @@ use crate::{
     directory::{read, record::moves::CopyState},
     http::error::Failure,
     limits::RECHECK_TIMEOUT,
-    transfers::moves,
+    transfers::{moves, standbys::api::copies::position},
 };
-use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{
-    Link, Presence, Step,
-    call::{self, Call},
-};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::{Link, Step};
 
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -55,12 +52,4 @@ pub(super) async fn compare(cx: &Context, account: AccountId, chosen: &CellId) -
         }
     }
     Ok(comparison)
-}
-
-/// `None` unless the copy is complete and began at one of `epochs`. An earlier copy has read another feed.
-async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
-    let status = link.status().await?;
-    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
-    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
-    Ok(status.read_to.filter(|_| is_comparable))
 }

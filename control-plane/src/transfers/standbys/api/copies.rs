@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use bulkhead_api::{BeginFailover, CopyAtStake};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Presence,
     call::{self, Call},
@@ -40,15 +40,20 @@ pub(crate) async fn choose(
         .into_iter()
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
-    // A move back has taken over the record of its copy.
-    let undoing = read::moves::running(&view, id)?.filter(|record| record.state.keeps.is_some());
-    all.extend(undoing.map(|record| (false, record.state.to)));
+    // The target of a move has no record of its copy. A new copy is taken only if it is named.
+    let running = read::moves::running(&view, id)?.map(|record| record.state);
+    let running = running.filter(|running| running.keeps.is_some() || wanted.to.as_ref() == Some(&running.to));
+    all.extend(running.iter().map(|running| (false, running.to.clone())));
     drop(view);
     all.retain(|(_, cell)| wanted.to.as_ref().is_none_or(|to| to == cell));
     all.sort();
     for (is_stale, cell) in all {
         let Some(link) = cx.cells.link(&cell, id).await? else { continue };
-        match is_complete(&link, is_stale).await {
+        let is_usable = match running.as_ref().filter(|running| running.to == cell && running.keeps.is_none()) {
+            Some(running) => position(&link, &[Some(running.began)]).await.map(|position| position.is_some()),
+            None => is_complete(&link, is_stale).await,
+        };
+        match is_usable {
             Ok(true) if is_stale && !(wanted.force && wanted.to.is_some()) => {
                 let why = format!(
                     "the copy in cell {cell} no longer receives changes and may be out of date; to fail over to \
@@ -74,6 +79,15 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
         return Ok(false);
     }
     Ok(!is_stale || !link.call::<bool>(&Call::IsProvisional).await?)
+}
+
+/// How far a copy has read its source's feed. `None` unless the copy is complete and began at one of `epochs`, because
+/// an earlier copy has read another feed.
+pub(crate) async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
+    let status = link.status().await?;
+    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
+    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
+    Ok(status.read_to.filter(|_| is_comparable))
 }
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
