@@ -13,7 +13,7 @@ use bulkhead_cell_limits::endpoint::{
     LOOKUP_TIMEOUT,
 };
 use bulkhead_model::{
-    AccountId, CellId, Epoch,
+    AccountId, CellId, Epoch, NodeId,
     api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
 };
 use bulkhead_service::{
@@ -55,6 +55,7 @@ pub struct Routes {
     env: Env,
     opened: Instant,
     cell: CellId,
+    node: NodeId,
     data: PathBuf,
     client: Client,
     control_plane: Vec<SocketAddr>,
@@ -101,6 +102,7 @@ impl Routes {
             is_confirmed: AtomicBool::new(false),
             is_new: false,
             cell: config.file.cell.clone(),
+            node: config.file.node,
             data: config.file.data.clone(),
             client: Client::new(Some(&config.control_plane_token), wire.client()),
             control_plane: config.file.control_plane.clone(),
@@ -147,6 +149,12 @@ impl Routes {
         let usable = replies.into_iter().filter(|routes| routes.is_current || routes.version >= seen);
         let Some(routes) = usable.max_by_key(|routes| routes.version) else { return Reply::None };
         self.apply(&lookup, &routes).await;
+
+        // A recovery may have expelled the node while it was down.
+        let is_unlisted = !routes.nodes.is_empty() && routes.nodes.iter().all(|route| route.node != self.node);
+        if is_unlisted && !self.is_confirmed() {
+            return Reply::None;
+        }
         if routes.is_current { Reply::Current } else { Reply::Stale }
     }
 

@@ -78,6 +78,9 @@ impl Command {
                 0,
                 if self.object_access {
                     "Resumed access through ACLs and tags.\n"
+                } else if self.restore_access {
+                    "Resumed the paused rules, and granted the withdrawn access again. KMS keys whose deletion had been \
+                     scheduled stay disabled.\n"
                 } else {
                     "Resumed the paused rules.\n"
                 },
@@ -182,7 +185,7 @@ fn text(all: &[Listed], names: &Names) -> String {
     }
     if let Some(table) = resources(all, names, |timers| &timers.paused_key_deletions) {
         text.push_str(&format!(
-            "These deletions are paused because the tenant may have cancelled them since:\n{table}\
+            "These deletions are paused, because the tenant may have cancelled them or still need the keys:\n{table}\
              To resume them, run `{confirm}`.\n"
         ));
     }

@@ -452,11 +452,18 @@ impl Cells {
 
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
-        let mut nodes = record.map(|record| record.nodes).unwrap_or_default();
+        let mut nodes = self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?;
         if nodes.is_empty() {
             nodes = self.returned_nodes(cell)?.unwrap_or_default();
         }
         Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
+    }
+
+    /// A majority of expelled nodes would answer from the old index until they are told.
+    fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
+        let restrictions = read::restrictions(&self.directory.local_view(), None)?;
+        nodes.retain(|node| !restrictions.is_expelled(cell, node.node));
+        Ok(nodes)
     }
 
     /// Calls one node, once.

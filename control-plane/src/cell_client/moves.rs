@@ -15,7 +15,8 @@ impl Cells {
     /// When the directory cannot be read, or the cell fails. The same holds for all calls below.
     pub fn addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
         let record = self.directory.local_cell(id)?.filter(|record| cell::runs(&record.state));
-        Ok(record.map(|record| record.nodes.iter().map(|node| node.admin).collect()))
+        let nodes = record.map(|record| self.without_expelled(id, record.nodes)).transpose()?;
+        Ok(nodes.map(|nodes| nodes.iter().map(|node| node.admin).collect()))
     }
 
     /// A mover's link to an account in a cell; `None` as above.

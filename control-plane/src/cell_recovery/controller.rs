@@ -2,14 +2,16 @@
 
 use super::plan::accounts::{self, CheckError, Verdict};
 use crate::{
-    cell_client::summary::CellReport,
+    accounts::command::MergeRestrictions,
+    cell_client::{CellError, summary::CellReport},
     context::{Context, controller::Controller},
-    directory::record::Cell,
+    directory::{DirectoryError, format::V13, read, record::Cell},
     limits::{ACCOUNTS_CHECKED_AT_ONCE, RECONCILE_INTERVAL},
 };
 use bulkhead_model::{
     CellId,
     api::cell::{IndexRecovery, UncheckedAccount},
+    restrictions::{Restrictions, Subject},
 };
 use bulkhead_service::jobs::Job;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -26,9 +28,10 @@ impl Job for FinishCellRecoveries {
         let mut result = Ok(());
         for (id, cell) in cx.directory.local_cells()?.iter() {
             let Some(report) = cx.watch.report(id) else { continue };
-            let Some(recovery) = report.recovery() else { continue };
-            result = result.and(inform_expelled(cx, (id, cell), &report, recovery).await);
-            if !recovery.is_finished {
+            let is_recorded = record_expulsions(cx, id, &report).await;
+            let may_check = is_recorded.is_ok();
+            result = result.and(is_recorded).and(inform_expelled(cx, (id, cell), &report).await);
+            if let Some(recovery) = report.recovery().filter(|recovery| may_check && !recovery.is_finished) {
                 result = result.and(check_accounts(cx, id, recovery).boxed().await);
             }
         }
@@ -41,16 +44,35 @@ impl Controller for FinishCellRecoveries {
     const RUNS_ON_HOLD: bool = true;
 }
 
+/// The expelled nodes may be a majority, and may start again while all survivors are down.
+async fn record_expulsions(cx: &Context, id: &CellId, report: &CellReport) -> Result<(), CheckError> {
+    let Some(recovery) = report.recovery().filter(|_| cx.directory.replica().version() >= V13) else { return Ok(()) };
+    let known = fleet_restrictions(cx)?;
+    let mut restrictions = known.clone();
+    for &node in recovery.expelled.iter().filter(|node| !known.is_expelled(id, **node)) {
+        restrictions.impose(Subject::ExpelledNode { cell: id.clone(), node }, cx.env.clock.wall());
+    }
+
+    if restrictions != known {
+        let restrictions = restrictions.newer_than(&known);
+        let merge = MergeRestrictions { account: None, restrictions, needs_delivery: false };
+        cx.directory.propose(merge).await.map_err(CellError::from)?;
+    }
+    Ok(())
+}
+
+fn fleet_restrictions(cx: &Context) -> Result<Restrictions, CellError> {
+    Ok(read::restrictions(&cx.directory.local_view(), None).map_err(DirectoryError::from)?)
+}
+
 /// An expelled node normally learns that from a survivor, but may reach none of them.
-async fn inform_expelled(
-    cx: &Context,
-    (id, cell): (&CellId, &Cell),
-    report: &CellReport,
-    recovery: &IndexRecovery,
-) -> Result<(), CheckError> {
+async fn inform_expelled(cx: &Context, (id, cell): (&CellId, &Cell), report: &CellReport) -> Result<(), CheckError> {
+    let restrictions = fleet_restrictions(cx)?;
     for node in &cell.nodes {
+        let is_expelled = restrictions.is_expelled(id, node.node)
+            || report.recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
         let mut statuses = report.nodes.iter().flat_map(|answer| &answer.status);
-        if recovery.expelled.contains(&node.node) && statuses.any(|status| status.node == node.node && !status.wiped) {
+        if is_expelled && statuses.any(|status| status.node == node.node && !status.wiped) {
             cx.cells.expel(id, node.admin, &[node.node]).await?;
         }
     }

@@ -3,7 +3,7 @@
 //! The directory, the cells and the backup target each keep a copy, and `Restrictions::merge` combines them. A
 //! missing entry says nothing, so it never lifts a restriction. All formats in this module are frozen.
 
-use crate::{AccessKeyId, CellId, Epoch, Timestamp};
+use crate::{AccessKeyId, CellId, Epoch, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -75,6 +75,11 @@ pub enum Subject {
     Deletion,
     /// The token with this name made changes after its revocation. An operator lifts the entry after reviewing them.
     MisusedToken(String),
+    /// A recovery of the cell has expelled the node, whose index must not serve again.
+    ExpelledNode {
+        cell: CellId,
+        node: NodeId,
+    },
 }
 
 impl Subject {
@@ -97,6 +102,7 @@ impl Subject {
         match self {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
+            Self::ExpelledNode { .. } => None,
             Self::MisusedToken(_) => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
                 Some(ENTRY_BYTES)
@@ -152,6 +158,10 @@ impl Restrictions {
     /// `None` if nothing is known about the subject.
     pub fn is_imposed(&self, subject: &Subject) -> Option<bool> {
         self.get(subject).map(|entry| !entry.is_lifted)
+    }
+
+    pub fn is_expelled(&self, cell: &CellId, node: NodeId) -> bool {
+        self.is_imposed(&Subject::ExpelledNode { cell: cell.clone(), node }) == Some(true)
     }
 
     /// The subjects whose restrictions are in force.

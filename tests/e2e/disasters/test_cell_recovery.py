@@ -4,6 +4,7 @@ import pytest
 from support.disasters import (
     back_up,
     health,
+    is_in_index,
     recover_directory_on_hold,
     snapshot,
     stop_third_node,
@@ -317,3 +318,30 @@ def test_standby_that_neither_the_index_nor_the_directory_knew_is_kept_when_it_r
 
     wait("the refusal to rebuild it", lambda: "never reached" in health(fleet))
     wait("its objects", lambda: fleet.objects("c3") == len(bodies) + 1)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("directory", ["current", "older"])
+def test_expelled_majority_does_not_serve_if_it_starts_before_the_recovered_node(fleet, account, bodies, directory):
+    cell, other = account.cell(), account.other_cell()
+    older = snapshot(fleet)
+    stop_third_node(fleet, cell)
+    leave_only_outdated_node(fleet, cell)
+    wait_for_plan(fleet, cell)
+    fleet.run("cell", "recover", cell, "--yes")
+    wait("a write", lambda: account.s3.put_object(Bucket="data", Key="later", Body=b"body"))
+    wait("the other cell's notes", lambda: is_in_index(fleet, other, "expelled_node"))
+    fleet.run("node", "kill", f"{cell}-3")
+    fleet.control_plane("kill")
+
+    fleet.run("node", "start", "--wait=0", f"{cell}-1", f"{cell}-2")
+    if directory == "older":
+        recover_directory_on_hold(fleet, older)
+    else:
+        fleet.control_plane("start")
+
+    nodes = processes(fleet, cell=cell, alive=True)
+    wait("the expulsion", lambda: [node.admin("GET", "status")["wiped"] for node in nodes] == [True, True])
+    assert read(account.s3, "data", "later") != "NoSuchKey"
+    fleet.run("node", "start", f"{cell}-3")
+    account.assert_holds("data", bodies | {"later": b"body"})

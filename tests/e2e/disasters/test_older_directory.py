@@ -396,3 +396,24 @@ def test_older_directory_does_not_repeat_the_purge_of_a_restored_account_in_the_
 
     assert fleet.json("account", "show", account.id)["cell"] == other
     account.assert_holds("data", {"k": b"body"})
+
+
+def test_bucket_name_stays_with_the_owner_that_an_older_directory_does_not_know(fleet):
+    former, owner = accounts_in_two_cells(fleet)
+    lost = former.cell()
+    former.bucket("data")
+    back_up(fleet, former)
+    older = snapshot(fleet)
+    former.s3.delete_bucket(Bucket="data")
+    wait("the name", lambda: owner.s3.create_bucket(Bucket="data"))
+    write(owner)
+    fleet.nodes("kill", lost)
+    recover_directory_on_hold(fleet, older)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+
+    report = fleet.run("backup", "restore", "--cell", lost, "--yes", check=False).output
+
+    assert "bucket data: the name now belongs to another account" in report
+    assert fleet.has(former)
+    owner.assert_holds("data", {"k": b"body"})

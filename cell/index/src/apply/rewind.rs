@@ -92,7 +92,11 @@ pub(super) fn begin(
     draft.put(keys::undo::rewind(account), &rewind);
     draft.put(keys::undo::rewinding(account), &());
     // Restored objects may need a key that is about to be destroyed.
-    guards.map_or(Ok(()), |(day_ms, _)| timers::restart_key_deletions(draft, account, day_ms))
+    if let Some((day_ms, _)) = guards {
+        timers::pause_key_deletions(draft, account)?;
+        timers::restart_key_deletions(draft, account, day_ms)?;
+    }
+    Ok(())
 }
 
 fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {

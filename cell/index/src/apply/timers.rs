@@ -30,7 +30,7 @@ pub(super) fn pause_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<(
     pause_key_deletions(draft, account)
 }
 
-fn pause_key_deletions(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+pub(super) fn pause_key_deletions(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
     for id in keys::named_keys::ids(draft.view(), account)? {
         let state = draft.get(&keys::named_keys::key(account, id))?.map(|key| key.state);
         if draft.cell_format >= V15 && matches!(state, Some(KeyState::PendingDeletion(_))) {

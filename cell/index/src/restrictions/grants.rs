@@ -50,6 +50,8 @@ pub struct Filter {
     pub untested_keys: BTreeSet<String>,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
+    /// The scopes of their policies, including empty ones.
+    pub policy_scopes: BTreeSet<String>,
 }
 
 impl Filter {
@@ -217,6 +219,9 @@ impl Filter {
         let scope = format!("key {}", key.id);
         self.tags(&scope, &mut key.tags);
         self.required_policy(&scope, &mut key.policy);
+        if matches!(key.state, KeyState::PendingDeletion(_)) {
+            self.seen.insert(key_deletion(key));
+        }
         let is_blocked = self.block(&scope, "use", key.state != KeyState::Enabled);
         if (is_blocked || lacks_alias) && key.state == KeyState::Enabled {
             key.state = KeyState::Disabled;
@@ -326,6 +331,7 @@ impl Filter {
     }
 
     fn statements(&mut self, scope: &str, text: &mut String, added: &[String]) {
+        self.policy_scopes.insert(scope.into());
         let mut document = Document::parse(text);
         let is_withdrawn = |one: &mut _| !statements::is_denial(one) && !self.keeps(scope, statements::canonical(one));
         let withdrawn: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
@@ -364,6 +370,11 @@ impl Filter {
         self.seen.extend(present.into_iter().map(|what| Subject::Denial { scope: scope.into(), what }));
         missing
     }
+}
+
+/// Records that a key is pending deletion or has been destroyed.
+pub fn key_deletion(key: &NamedKey) -> Subject {
+    Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
 }
 
 /// The `Deny` statements in the inline and attached policies of an identity and its groups.

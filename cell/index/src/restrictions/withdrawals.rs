@@ -45,6 +45,9 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
     changes
 }
 
+/// A grant that includes every `Allow` statement. Withdrawing it leaves only the statements that a scope has afterwards.
+pub const ANY_STATEMENT: &str = r#"{"Effect":"Allow"}"#;
+
 /// The remainder of a statement that was removed entirely. It lets [`of_conflicts`] see that removal.
 const NOTHING: &str = "";
 
@@ -61,7 +64,7 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
         let Subject::Remainder { scope, withdrawn, what } = subject else { continue };
         let grant = |what: &str| Subject::Grant { scope: scope.clone(), what: what.into() };
         let Some(withdrawal) = known.grants.get(scope).and_then(|grants| grants.get(withdrawn)) else { continue };
-        if new.is_imposed(&grant(withdrawn)) == Some(false) {
+        if withdrawn == ANY_STATEMENT || new.is_imposed(&grant(withdrawn)) == Some(false) {
             continue;
         }
 

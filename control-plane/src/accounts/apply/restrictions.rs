@@ -12,14 +12,16 @@ use crate::{
         format::{self, V13},
         keys::{self, Unsettled},
         read,
-        record::{Account, Key, KeyState, gone::StoredRestrictions},
-        rules::account::is_settled,
+        record::{Account, Cell, Key, KeyState, gone::StoredRestrictions},
+        rules::{account::is_settled, cell},
     },
 };
+use bulkhead_api::CellState;
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::AccountState,
     restrictions::{Restrictions, Subject},
+    routing::Change,
 };
 use bulkhead_replica::{Mutation, StoreError};
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
     if let Some(account) = command.account {
         restrict_account(set, account, &merged, command.needs_delivery)?;
     } else {
+        publish_expulsions(set, &known, &merged)?;
         let misuse = revoked_tokens::revoke(set, &known, &merged)?;
         for name in misuse.tokens {
             merged.impose(Subject::MisusedToken(name), set.time());
@@ -46,6 +49,17 @@ pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
         set.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
     }
     Ok(Done::Ok)
+}
+
+/// Takes newly expelled nodes out of the routing table.
+fn publish_expulsions(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictions) -> Decision<()> {
+    for (id, record) in read::cells(set.view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+        let nodes = cell::routes(&id, record.nodes.clone(), merged);
+        if nodes != cell::routes(&id, record.nodes, known) {
+            set.publish(&Change::Cell { cell: id, nodes });
+        }
+    }
+    Ok(())
 }
 
 fn restrict_account(
@@ -165,12 +179,24 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
         let after: Option<Key> = value.map(format::decode).transpose()?;
         let before = read::key(set.view, &id)?.filter(|before| before.state == KeyState::Active);
         before.map(|before| (Some(before.account), Vec::from_iter(key_change(id, &before, after.as_ref()))))
+    } else if family == keys::CELLS {
+        let after: Option<Cell> = value.map(format::decode).transpose()?;
+        let is_new = after.is_some_and(|after| after.state == CellState::Requested);
+        if is_new { Some((None, earlier_expulsions(set, &name)?)) } else { None }
     } else if family == keys::TOKENS && value.is_none() {
         read::token(set.view, &name)?.map(|token| (None, vec![(Subject::Token(token.digest), true)]))
     } else {
         let digest = name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META);
         digest.map(|digest| (None, vec![(Subject::Token(digest.into()), true), (initial_token(), true)]))
     })
+}
+
+/// Lifts the expulsions from an earlier cell with this name, because a new cell reuses the ids of the nodes.
+fn earlier_expulsions(set: &ChangeSet<'_>, name: &str) -> Result<Changes, StoreError> {
+    let all = read::restrictions(set.view, None)?;
+    let is_of_cell =
+        |subject: &&Subject| matches!(subject, Subject::ExpelledNode { cell, .. } if cell.as_str() == name);
+    Ok(all.imposed().filter(is_of_cell).map(|subject| (subject.clone(), false)).collect())
 }
 
 fn account_changes(before: &Account, after: Option<&Account>) -> Changes {

@@ -192,7 +192,7 @@ pub fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellSta
     }
     set.put_cell(id, &record)?;
     match (was, is) {
-        (false, true) => super::publish(set, id.clone(), record.nodes),
+        (false, true) => super::publish(set, id.clone(), record.nodes)?,
         (true, false) => set.publish(&Change::CellGone { cell: id.clone() }),
         (true, true) | (false, false) => {}
     }

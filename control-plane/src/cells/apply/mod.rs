@@ -20,10 +20,8 @@ use crate::{
     limits::CELLS_MAX,
 };
 use bulkhead_api::{CellNode, CellState, OperationState};
-use bulkhead_model::{
-    CellId,
-    routing::{Change, NodeRoute},
-};
+use bulkhead_model::{CellId, routing::Change};
+use bulkhead_replica::StoreError;
 
 /// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
 pub fn stamp(
@@ -86,13 +84,14 @@ pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Decis
     cell.since = set.time();
     set.put_cell(&id, &cell)?;
     if cell.state == CellState::Active {
-        publish(set, id, cell.nodes);
+        publish(set, id, cell.nodes)?;
     }
     Ok(Done::Ok)
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.
-pub fn publish(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) {
-    let route = |node: CellNode| NodeRoute { node: node.node, az: node.az, s3: node.s3 };
-    set.publish(&Change::Cell { cell: id, nodes: nodes.into_iter().map(route).collect() });
+pub fn publish(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<(), StoreError> {
+    let nodes = cell::routes(&id, nodes, &read::restrictions(set.view, None)?);
+    set.publish(&Change::Cell { cell: id, nodes });
+    Ok(())
 }

@@ -92,6 +92,7 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Decision 
 
 /// Moves a replacement to its next step. Once the new node is a member, it takes the old one's place in the cell's list of nodes, and routers are told.
 pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> Decision {
+    let mut published = None;
     with(set, id.clone(), node, |set, cell, mut replacement| {
         let Some(planned) = replacement.planned.clone() else { return false };
         if replacement.step == to {
@@ -103,12 +104,17 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
         if to == ReplaceStep::Repairing {
             let place = cell.nodes.iter_mut().filter(|known| known.node == replacement.old);
             place.for_each(|place| *place = planned.clone());
-            super::publish(set, id, cell.nodes.clone());
+            published = Some(cell.nodes.clone());
         }
         (replacement.step, replacement.since) = (to, set.time());
         cell.replacement = Some(replacement);
         true
-    })
+    })?;
+
+    if let Some(nodes) = published {
+        super::publish(set, id, nodes)?;
+    }
+    Ok(Done::Ok)
 }
 
 /// Ends a replacement. May be repeated.

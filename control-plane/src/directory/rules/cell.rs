@@ -3,14 +3,20 @@
 //! Each transition is recorded before the next step begins, so that work resumes there after a crash. A cell becomes `Active` in two ways only: with a
 //! verified certificate, or because the configuration requires none.
 
-use bulkhead_api::{CellState, ClosedBy};
-use bulkhead_model::{CellId, Timestamp};
+use bulkhead_api::{CellNode, CellState, ClosedBy};
+use bulkhead_model::{CellId, Timestamp, restrictions::Restrictions, routing::NodeRoute};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// A name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a cell cannot be named router or control-plane, because those names are reserved for other processes")]
 pub struct ReservedName;
+
+/// The nodes to which routers send requests. `restrictions` are those of the fleet.
+pub fn routes(id: &CellId, nodes: Vec<CellNode>, restrictions: &Restrictions) -> Vec<NodeRoute> {
+    let current = nodes.into_iter().filter(|node| !restrictions.is_expelled(id, node.node));
+    current.map(|node| NodeRoute { node: node.node, az: node.az, s3: node.s3 }).collect()
+}
 
 /// Checks the name of a new cell.
 ///

@@ -44,6 +44,10 @@ fn version_13_has_the_bytes_it_was_released_with() {
     let mut misuse = Restrictions::default();
     misuse.impose(Subject::MisusedToken("a".into()), Timestamp(3));
     lines.add("MisusedToken", &StoredRestrictions(misuse));
+
+    let mut expulsion = Restrictions::default();
+    expulsion.impose(Subject::ExpelledNode { cell: cell(), node: bulkhead_model::NodeId(2) }, Timestamp(3));
+    lines.add("ExpelledNode", &StoredRestrictions(expulsion));
     lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
     lines.add("ScheduleChanged", &ScheduleChanged(Timestamp(3)));
     lines.command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });

@@ -169,7 +169,7 @@ fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     }
     set.put_cell(&id, &record)?;
     set.meta.cells += u64::from(known.is_none());
-    cells::apply::publish(set, id, record.nodes);
+    cells::apply::publish(set, id, record.nodes)?;
     Ok(Done::Ok)
 }
 

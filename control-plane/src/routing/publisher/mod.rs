@@ -5,19 +5,14 @@
 
 use crate::{
     directory::{
-        Directory, DirectoryError,
-        command::DisasterCommand,
-        format, read,
-        record::{Cell, fleet::Recovery},
-        rules::cell,
+        Directory, DirectoryError, command::DisasterCommand, format, read, record::fleet::Recovery, rules::cell,
     },
     limits::{CHANGES_KEPT, CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
 };
-use bulkhead_api::CellNode;
 use bulkhead_model::{
     RoutingTable,
     api::control_plane::{Changes, FEED_WAIT_SECONDS},
-    routing::{NodeRoute, TableDigest},
+    routing::TableDigest,
 };
 use bulkhead_replica::{Reader, StoreError, View};
 use bulkhead_service::jobs::Job;
@@ -224,17 +219,14 @@ fn snapshot(view: &dyn Reader) -> Result<RoutingTable, StoreError> {
     // Collected at once: single insertions would each rewrite a part of the table.
     let keys = super::read::active_keys(view)?.into_iter();
     table.keys = keys.filter(|(_, account)| table.accounts.contains_key(account)).collect();
+    let restrictions = read::restrictions(view, None)?;
     for (id, cell) in read::cells(view)? {
         if cell::is_routed(&cell.state) {
-            table.cells.insert(id, routes(cell));
+            let routes = cell::routes(&id, cell.nodes, &restrictions);
+            table.cells.insert(id, routes);
         }
     }
     Ok(table)
-}
-
-fn routes(cell: Cell) -> Vec<NodeRoute> {
-    let route = |node: CellNode| NodeRoute { node: node.node, az: node.az, s3: node.s3 };
-    cell.nodes.into_iter().map(route).collect()
 }
 
 #[cfg(test)]

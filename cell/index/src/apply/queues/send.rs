@@ -2,7 +2,7 @@
 
 use super::{enter, report};
 use crate::{
-    apply::{Decision, draft::Draft},
+    apply::{Decision, draft::Draft, restrictions},
     command::{Done, Refusal},
     encryption::AccountKeyId,
     format::V15,
@@ -14,6 +14,7 @@ use crate::{
         read,
         topic::{Published, Subscription},
     },
+    restrictions::{Item, ItemKind},
     version::Tags,
 };
 use bulkhead_cell_limits::queues::EVENT_QUOTA_FACTOR;
@@ -63,7 +64,12 @@ pub(super) fn rescue(
     };
     // The rescue after another failover ignores received messages in the feed.
     let place = Place { queue: queue.id, visible: message.place.visible.max(now), is_received: false };
+    let is_recreated = queue.created > message.sent;
     enter(draft, account, queue, number, &Message { place, entered: now, ..message })?;
+    // The message was sent to an earlier queue, whose policy may have protected it.
+    if is_recreated && draft.cell_format >= V15 {
+        restrictions::inherit_denials(draft, account, Item::new(ItemKind::Queue, &queue.name))?;
+    }
     Ok(Done::Ok)
 }
 

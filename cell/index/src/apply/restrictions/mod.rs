@@ -8,12 +8,13 @@ pub(super) mod track;
 use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
 use crate::{
     command::Done,
-    copy,
+    copy, format,
     identity::UserKey,
     keys,
     restrictions::{
-        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes, grants::Filter, texts,
-        withdrawals,
+        self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
+        grants::{self, Filter},
+        texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -128,14 +129,14 @@ fn has_missed_forgotten(own: &Restrictions, until: Timestamp) -> bool {
     until > own.latest() || may_have_gap && own.entries().all(|(_, entry)| entry.imposed != until)
 }
 
-/// Gives a bucket the denials that were added to an earlier bucket with its name.
-pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, bucket: &str) -> Result<(), StoreError> {
+/// Gives a bucket or a queue the denials that were added to an earlier one with its name.
+pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, item: Item) -> Result<(), StoreError> {
     let all = restrictions::of(draft.view(), account)?;
     let denials = texts::expand(&all, &all).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
     let mut filter = Filter::new(&denials);
     filter.is_late = true;
 
-    let row = ItemRow::of(draft, account, Item::new(ItemKind::BucketAccess, bucket))?;
+    let row = ItemRow::of(draft, account, item)?;
     restrict_rows(draft, row.as_slice(), filter)
 }
 
@@ -288,6 +289,14 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
     }
 
     for Withdrawn { item, original } in restrictions::withdrawn(draft.view(), account)? {
+        // The tenant may have destroyed the key in order to erase its data, so only the tenant can enable it.
+        if item.kind == ItemKind::KmsKey
+            && let Some(key) = &original
+            && restrictions::entry(draft.view(), account, &grants::key_deletion(&format::decode(key)?))?
+                .is_some_and(|entry| !entry.is_lifted)
+        {
+            continue;
+        }
         if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
             draft.put_or_delete(row.family, &row.key, original);
             identities::next_revision(draft, account)?;

@@ -20,7 +20,7 @@ use crate::{
     record::Bucket,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand,
-        attributes::{self, LATEST_VALUE, OF_PRINCIPAL, SESSION_DURATION},
+        attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
         grants::{DENY_ALL, Filter},
         texts, withdrawals,
     },
@@ -91,7 +91,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     }
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let own = rows.iter().filter(|row| row.account == account);
-        let mut changed = changed_grants(draft, own.clone())?;
+        let mut changed = changed_grants(draft, account, own.clone(), source)?;
         changed.extend(deleted_identities(draft, own.clone())?);
         let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
         if source == Source::Request
@@ -182,7 +182,9 @@ fn changed_keys(draft: &Draft<'_>) -> Result<Changes, StoreError> {
 /// Compares all rows together, because renaming an identity moves its grants to another row.
 fn changed_grants<'r>(
     draft: &Draft<'_>,
+    owner: AccountId,
     rows: impl Iterator<Item = &'r ItemRow>,
+    source: Source,
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
     let mut before = Filter::default();
@@ -190,13 +192,18 @@ fn changed_grants<'r>(
     let mut deleted = Filter::default();
     let mut changes = Vec::new();
     let mut is_creation = true;
+    let mut is_repeated = false;
     for row in rows {
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
         let new = draft.now(*family, key)?;
         is_creation &= old.is_none();
         if old == new {
-            continue;
+            let is_configuration = !matches!(item.kind, ItemKind::Queue | ItemKind::Topic | ItemKind::AccessKey);
+            if source != Source::Request || !is_configuration {
+                continue;
+            }
+            is_repeated = true;
         }
         if is_resource_deleted(draft, row)? {
             if item.kind != ItemKind::KmsKey {
@@ -220,6 +227,9 @@ fn changed_grants<'r>(
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
+    if source == Source::Request && (is_repeated || before.seen != after.seen) && lacks_changes(draft, owner)? {
+        assume_widest_access(&mut before, &after);
+    }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
     if is_creation {
         changes.retain(|(subject, _)| {
@@ -227,6 +237,27 @@ fn changed_grants<'r>(
         });
     }
     Ok(changes)
+}
+
+/// Whether another cell or a backup may have changes of the account that this cell lacks.
+fn lacks_changes(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
+    let all = restrictions::of(draft.view(), account)?;
+    Ok(all.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
+}
+
+/// The missing changes may have granted anything, and a request that sets a policy or a block overrides them too.
+fn assume_widest_access(before: &mut Filter, after: &Filter) {
+    let is_attribute = |subject: &Subject| {
+        let kinds = [OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION, LATEST_VALUE];
+        kinds.iter().any(|kind| attributes::key(subject, kind).is_some())
+    };
+    before.seen.retain(|subject| {
+        !matches!(subject, Subject::Denial { .. }) || is_attribute(subject) || !after.seen.contains(subject)
+    });
+
+    for scope in before.policy_scopes.union(&after.policy_scopes) {
+        before.seen.insert(Subject::Grant { scope: scope.clone(), what: withdrawals::ANY_STATEMENT.into() });
+    }
 }
 
 /// A deleted user or role that comes back is denied everything, because the policies of resources may still name it.

@@ -10,6 +10,7 @@ use crate::{
     notification::{Kind, ObjectEvent},
     record::Object,
     replication::{Selected, Status},
+    restrictions::ItemKind,
     version::{Marks, VersionName},
 };
 use bulkhead_model::Timestamp;
@@ -69,6 +70,9 @@ pub(in crate::apply) fn change_marks(
     if is_replicated {
         object.replication =
             status(draft, (at.bucket, &state), Selected::object(at.key, &object))?.or(object.replication);
+        // If a recovery lost this hold, replicating the version's tags would remove the replica's hold as well.
+        let is_newly_held = object.marks.legal_hold && !before.legal_hold;
+        restrictions::objects::track(draft, &state, is_newly_held.then_some(ItemKind::ObjectTags))?;
     }
     store(draft, (at, &state), row, &object, &before)?;
     Ok(versioned(state.mode.versioning, &object, Done::Ok))

@@ -13,6 +13,7 @@ use crate::{
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
     replication::Selected,
+    restrictions::{Item, ItemKind},
     unsent::{self, Kept, Locks, Origin},
     version::{BucketMode, ObjectLock, Version, Versioning},
 };
@@ -78,7 +79,7 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     let own = own.ok_or(Refusal::NoSuchBucket)?;
     // The version was written to an earlier bucket, whose policy may have protected it.
     if own.created >= origin.modified {
-        restrictions::inherit_denials(draft, state.owner, &bucket)?;
+        restrictions::inherit_denials(draft, state.owner, Item::new(ItemKind::BucketAccess, &bucket))?;
     }
 
     let at = At { bucket: own.id, key: &key };
@@ -143,8 +144,8 @@ fn overwrite(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Ob
         return Err(Refusal::PreconditionFailed.into());
     }
     let stored = writer.put(at.key, &Condition::default(), object, Content::Kept)?;
-    // Without a version id, only its date identifies the object.
-    if stored.version.is_none() {
+    // The date identifies the object, and lets a newer unsent write replace it.
+    if stored.version.is_none() || writer.draft.cell_format >= V15 {
         writer.draft.put(objects::row(at.bucket, at.key), &Object { modified: origin.modified, ..stored });
     }
     Ok(())

@@ -147,7 +147,9 @@ pub fn differences(
         compare_bucket(cell, bucket, before, after, &mut found)?;
     }
     found.conflicts.truncate(CONFLICTS_MAX);
-    found.gone = gone(held, recorded, after)?;
+    let Gone { keys, buckets } = gone(held, recorded, after)?;
+    found.gone.keys = keys;
+    found.gone.buckets.extend(buckets);
     Ok(found)
 }
 
@@ -253,6 +255,17 @@ fn compare_bucket(
 ) -> Result<(), StoreError> {
     let HeldBucket { bucket, account, claim } = held;
     match read::bucket(after, bucket)? {
+        // The name has changed owners since the directory's state. If the earlier owner still has the bucket, the
+        // comparison with its cell reports the conflict.
+        Some(known)
+            if known.account != *account
+                && known.claim < *claim
+                && read::account(after, *account)?.is_some()
+                && read::bucket(before, bucket)?.is_some_and(|earlier| earlier.claim == known.claim) =>
+        {
+            found.gone.buckets.push((bucket.clone(), known.claim));
+            found.buckets.push(adopted_bucket(held));
+        }
         Some(known) if known.account != *account => {
             let other = known.account;
             found.conflicts.push(format!(
