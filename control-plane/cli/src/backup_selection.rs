@@ -1,8 +1,8 @@
-//! Chooses the accounts for `bulkhead backup restore --cell` and `--all`.
+//! Compares the accounts in the backup target with those in the fleet, for `bulkhead backup restore` and `take-over`.
 
-use super::{CliError, Connection, write_off};
+use super::{CliError, Connection, output::time, write_off};
 use crate::endpoints::{backups, cells};
-use bulkhead_api::{Cell, CellState, StoredBackups};
+use bulkhead_api::{Cell, CellState, Restored, StoredBackups};
 use bulkhead_model::{AccountId, CellId};
 use std::collections::BTreeMap;
 
@@ -23,6 +23,31 @@ pub fn label(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> 
 /// Lists the backups of all accounts in the target.
 pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
     api.all_pages(|| backups::LIST_STORED.target(), |stored| stored.account_id).await
+}
+
+/// A line for each account that another fleet has backed up since it was restored here, as after a rehearsal.
+pub async fn outdated(api: &Connection) -> Result<String, CliError> {
+    let own = api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last.is_some());
+    let own: Vec<_> = own.map(|backup| backup.account_id).collect();
+
+    let mut lines = String::new();
+    for stored in all_stored(api).await?.iter().filter(|one| one.cell.is_some() && !own.contains(&one.account_id)) {
+        let restore = match api.call(backups::LAST_RESTORE.of(&stored.account_id)).await {
+            // The account was never restored.
+            Err(CliError::Refused(_)) => continue,
+            restore => restore?,
+        };
+        let newer = stored.points.iter().map(|point| point.at).max().filter(|at| *at > restore.began);
+        if let Some(at) = newer.filter(|_| matches!(restore.what, Restored::Account { .. })) {
+            lines += &format!(
+                "Account {} lacks the changes in its backup of {}, which was taken after its restore. To get them, \
+                 purge the account and restore it again before you start backups.\n",
+                label(stored),
+                time(at)
+            );
+        }
+    }
+    Ok(lines)
 }
 
 /// The lost accounts of a cell, or of the whole fleet.

@@ -43,6 +43,7 @@ mod progress;
 mod quarantine;
 mod question;
 mod replace;
+mod restore_report;
 pub mod rewind;
 pub(crate) mod rollout;
 mod setting;

@@ -8,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
 from support.fleet import read, wait
 from support.tools import REPOSITORY
 
@@ -208,3 +209,25 @@ def test_restoring_a_lost_cell_skips_accounts_that_were_deleted_but_not_purged(f
     assert not any(Path(fleet.backups, active.id).glob("history/purged.*"))
     fleet.run("backup", "restore", deleted.id)
     deleted.assert_holds("files", bodies)
+
+
+@pytest.mark.release
+def test_rehearsal_fleet_is_told_what_it_lacks_when_it_takes_over(fleet):
+    account, deleted = fleet.account("team"), fleet.account("deleted")
+    account.bucket("data")
+    fleet.backup_target()
+    fleet.run("account", "delete", deleted.id, "--purge", "--yes")
+    for one in (account, deleted):
+        fleet.run("backup", "start", one.id)
+    rehearsal = fleet.another()
+    rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0)
+    assert f"({deleted.id}) is suspended" in rehearsal.run("backup", "restore", "--all").output
+    bodies = account.fill("data", 1)
+    fleet.run("backup", "start", account.id)
+
+    report = rehearsal.run("backup", "take-over", "--yes").output
+
+    assert f"({account.id}) lacks the changes" in report and deleted.id not in report
+    rehearsal.purge(account)
+    wait("the restore", lambda: rehearsal.run("backup", "restore", account.id, "--yes"))
+    account.on(rehearsal).assert_holds("data", bodies)

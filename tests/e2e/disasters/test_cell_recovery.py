@@ -4,7 +4,6 @@ import pytest
 from support.disasters import (
     back_up,
     health,
-    is_in_index,
     recover_directory_on_hold,
     snapshot,
     stop_third_node,
@@ -330,7 +329,8 @@ def test_expelled_majority_does_not_serve_if_it_starts_before_the_recovered_node
     wait_for_plan(fleet, cell)
     fleet.run("cell", "recover", cell, "--yes")
     wait("a write", lambda: account.s3.put_object(Bucket="data", Key="later", Body=b"body"))
-    wait("the other cell's notes", lambda: is_in_index(fleet, other, "expelled_node"))
+    witness = processes(fleet, cell=other)[0]
+    wait("the other cell's notes", lambda: "expelled_node" in witness.admin("GET", "holdings/configuration")["notes"])
     fleet.run("node", "kill", f"{cell}-3")
     fleet.control_plane("kill")
 

@@ -7,7 +7,7 @@ use crate::{
     limits::CELL_CALL_DEADLINE,
     transfers::{
         backups::{self, command::BackupCommand},
-        standbys::api::copies::position,
+        moves::plan::position,
     },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};

@@ -5,7 +5,7 @@ use crate::{
     directory::{read, record::moves::CopyState},
     http::error::Failure,
     limits::RECHECK_TIMEOUT,
-    transfers::{moves, standbys::api::copies::position},
+    transfers::moves::{self, plan::position},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{Link, Step};

@@ -26,8 +26,8 @@ use crate::{
 use bulkhead_api::ProposedMove;
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{
-    Event, Move, Pace, Step,
-    call::{Call, Status},
+    Event, Link, Move, Pace, Presence, Step,
+    call::{self, Call, Status},
 };
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
@@ -204,6 +204,15 @@ fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool,
 pub async fn status(cx: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
     let link = cx.cells.link(cell, account).await.map_err(|error| error.to_string())?;
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
+}
+
+/// How far a copy has read its source's feed. `None` unless the copy is complete and began at one of `epochs`, because
+/// an earlier copy has read another feed.
+pub async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
+    let status = link.status().await?;
+    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
+    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
+    Ok(status.read_to.filter(|_| is_comparable))
 }
 
 pub fn holds(status: &Status) -> Figures {

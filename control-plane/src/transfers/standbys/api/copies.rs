@@ -5,12 +5,15 @@ use crate::{
     directory::{command::Refusal, read, record::moves::CopyState, rules::cell},
     http::error::Failure,
     transfers::{
-        moves::{plan::release::is_served, rules::cannot_move},
+        moves::{
+            plan::{position, release::is_served},
+            rules::cannot_move,
+        },
         standbys::command::StandbyCommand,
     },
 };
 use bulkhead_api::{BeginFailover, CopyAtStake};
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
     Link, Presence,
     call::{self, Call},
@@ -79,15 +82,6 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
         return Ok(false);
     }
     Ok(!is_stale || !link.call::<bool>(&Call::IsProvisional).await?)
-}
-
-/// How far a copy has read its source's feed. `None` unless the copy is complete and began at one of `epochs`, because
-/// an earlier copy has read another feed.
-pub(crate) async fn position(link: &Link, epochs: &[Option<Epoch>]) -> Result<Option<u64>, call::Failure> {
-    let status = link.status().await?;
-    let is_current = matches!(status.presence, Presence::Copy { began } if epochs.contains(&Some(began)));
-    let is_comparable = is_current && !link.call::<bool>(&Call::IsProvisional).await?;
-    Ok(status.read_to.filter(|_| is_comparable))
 }
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
