@@ -221,7 +221,7 @@ def test_rehearsal_fleet_is_told_what_it_lacks_when_it_takes_over(fleet):
         fleet.run("backup", "start", one.id)
     rehearsal = fleet.another()
     rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0)
-    assert f"({deleted.id}) is suspended" in rehearsal.run("backup", "restore", "--all").output
+    assert f"{deleted.id} is suspended" in rehearsal.run("backup", "restore", "--all").output
     bodies = account.fill("data", 1)
     fleet.run("backup", "start", account.id)
 

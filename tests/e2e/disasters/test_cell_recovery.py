@@ -340,8 +340,7 @@ def test_expelled_majority_does_not_serve_if_it_starts_before_the_recovered_node
     else:
         fleet.control_plane("start")
 
-    nodes = processes(fleet, cell=cell, alive=True)
-    wait("the expulsion", lambda: [node.admin("GET", "status")["wiped"] for node in nodes] == [True, True])
+    wait("the expulsion", lambda: health(fleet).count("cannot rejoin") == 2)
     assert read(account.s3, "data", "later") != "NoSuchKey"
     fleet.run("node", "start", f"{cell}-3")
     account.assert_holds("data", bodies | {"later": b"body"})

@@ -171,6 +171,7 @@ def test_recovery_of_a_source_does_not_lift_a_denial_by_tag_in_its_replica(fleet
         s3.put_object_tagging(Bucket="data", Key=key, Tagging={"TagSet": tags(**{"class": "secret"})})
     wait("the replicated tags", lambda: all(read(user.s3, "mirror", key) == DENIED for key in keys))
     s3.delete_object(Bucket="data", Key="deleted")
+    wait("the replicated marker", lambda: read(s3, "mirror", "deleted") == "NoSuchKey")
 
     command = ("account", "rewind", account.id, "--at", before) if way_back == "rewind" else ("backup", "restore", account.id)
     fleet.run(*command, "--bucket", "data", "--yes")
@@ -178,7 +179,8 @@ def test_recovery_of_a_source_does_not_lift_a_denial_by_tag_in_its_replica(fleet
     # Another bucket's replica shows that replication has had its turn.
     s3.put_object(Bucket="mirror", Key="marker", Body=b"marker")
     wait("the other replica", lambda: read(s3, "last", "marker") == b"marker")
-    assert {read(user.s3, bucket, key) for bucket in ("data", "mirror") for key in keys} == {DENIED}
+    assert [read(user.s3, "data", key) for key in keys] == [DENIED, DENIED]
+    assert [read(user.s3, "mirror", key) for key in keys] == [DENIED, "NoSuchKey"]
     assert s3.head_object(Bucket="data", Key="deleted")["ReplicationStatus"] == "PENDING"
 
 
