@@ -41,7 +41,8 @@ pub async fn outdated(api: &Connection) -> Result<String, CliError> {
         if let Some(at) = newer.filter(|_| matches!(restore.what, Restored::Account { .. })) {
             lines += &format!(
                 "Account {} lacks the changes in its backup of {}, which was taken after its restore. To get them, \
-                 purge the account and restore it again before you start backups.\n",
+                 purge the account and restore it again before you start backups. The purge deletes everything that \
+                 was written to the account in this fleet, so download that first.\n",
                 label(stored),
                 time(at)
             );

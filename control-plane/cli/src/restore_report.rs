@@ -104,7 +104,8 @@ pub fn sentence(restore: &BackupRestore, names: &Names) -> String {
     let mut text = match (ended, &outcome.failed, &outcome.trouble) {
         (Some(_), Some(why), _) => format!("{what} has failed: {why}\n"),
         (Some(ended), None, _) => {
-            let (took, from) = (duration(Duration::from_millis(ended.0.saturating_sub(began.0))), time(point.at));
+            let took = duration(Duration::from_millis(ended.0.saturating_sub(began.0)));
+            let from = time(point.at);
             let verb = if outcome.left_out == 0 { success } else { "Restored only" };
             format!("{verb} {amount} of account {account}{place} in {took}, from the backup of {from}.\n")
         }
