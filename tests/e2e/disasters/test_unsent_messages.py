@@ -5,6 +5,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from support.disasters import fetch_restrictions
 from support.fleet import one_cell, wait
 from support.outside import Outside
 from support.unsent import fail_over_without
@@ -79,3 +80,22 @@ def test_any_number_of_unsent_messages_can_be_abandoned(fleet, account):
 
     wait("the command", lambda: fleet.run("account", "unsent", account.id, "--abandon", "--yes"))
     fleet.caught_up()
+
+
+def test_failover_neither_shortens_retention_nor_resumes_a_removed_redrive_policy(fleet, account):
+    sqs = account.client("sqs")
+    partner = sqs.create_queue(QueueName="partner")["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=partner, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    redrive = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})
+    before = {"MessageRetentionPeriod": "60", "RedrivePolicy": redrive}
+    url = sqs.create_queue(QueueName="jobs", Attributes=before)["QueueUrl"]
+    fleet.standby(account)
+
+    def reconfigure():
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"MessageRetentionPeriod": "86400", "RedrivePolicy": ""})
+        fetch_restrictions(fleet, account)
+
+    fail_over_without(fleet, account, reconfigure)
+
+    after = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(before))["Attributes"]
+    assert after == {"MessageRetentionPeriod": "86400"}

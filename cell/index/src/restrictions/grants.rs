@@ -109,11 +109,7 @@ impl Filter {
             ItemKind::Queue if item.is_webhook() => {
                 return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
             }
-            ItemKind::Queue => edit(&stored, |queue: &mut Queue| {
-                self.tags(&scope("queue"), &mut queue.tags);
-                self.redrive_allow_policy(&scope("queue"), &mut queue.attributes);
-                self.policy_attribute(&scope("queue"), &mut queue.attributes);
-            })?,
+            ItemKind::Queue => edit(&stored, |queue| self.queue(&scope("queue"), queue))?,
             ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
                 self.tags(&scope("topic"), &mut topic.tags);
                 self.policy_attribute(&scope("topic"), &mut topic.attributes);
@@ -272,6 +268,19 @@ impl Filter {
             }
             let has_same_permissions = self.is_current(scope, format!("{name} as {permissions}"));
             rule.is_enabled = self.is_current(scope, name) && has_same_permissions;
+        }
+    }
+
+    fn queue(&mut self, scope: &str, queue: &mut Queue) {
+        self.tags(scope, &mut queue.tags);
+        self.redrive_allow_policy(scope, &mut queue.attributes);
+        self.policy_attribute(scope, &mut queue.attributes);
+        queue.dead_letters.take_if(|target| !self.is_current(scope, format!("dead letters {}", target.queue)));
+
+        // A shorter period from the past would delete messages that the tenant expects to find.
+        let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
+        if let Some(seconds) = latest.and_then(|seconds| seconds.parse().ok()) {
+            queue.retention_seconds = queue.retention_seconds.max(seconds);
         }
     }
 
