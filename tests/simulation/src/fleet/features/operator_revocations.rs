@@ -55,7 +55,7 @@ impl Feature for OperatorRevocations {
 
     async fn check(&self, fleet: &Fleet) {
         if let Some(event) = last_done(fleet, 0, REVOKE_TOKEN) {
-            check(fleet, &event, r#"{\"token\":"#, !shown(fleet, "token list").await.contains(TOKEN)).await;
+            check(fleet, &event, r#"{"token":"#, !shown(fleet, "token list").await.contains(TOKEN)).await;
         }
         if let Some(event) = last_done(fleet, 0, CHANGE_SETTING) {
             check(fleet, &event, HOST, shown(fleet, &format!("setting show {SETTING}")).await.contains(HOST)).await;

@@ -29,7 +29,7 @@ impl Feature for WrittenOff {
     async fn tear_down(&self, fleet: &Fleet) {
         let Some(cell) = fleet.history().lost.keys().next().copied() else { return };
         let is_retired = fleet.history().of(0, &["retire"]).any(|one| one.subject.contains(&format!(" c{cell} ")));
-        if is_retired || exemptions::may_have_forgotten_write_off(&fleet.history()) {
+        if is_retired || exemptions::may_have_forgotten_write_off(fleet).await {
             return;
         }
 

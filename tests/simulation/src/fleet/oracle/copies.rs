@@ -42,7 +42,7 @@ impl Inventory {
     }
 
     fn add_index(&mut self, index: &dyn Reader) -> Result<(), StoreError> {
-        self.0.extend(keys::meta::notes().get(index)?.map(|notes| format!("{notes:?}")));
+        self.0.extend(keys::meta::notes().get(index)?.map(|notes| notes.0));
         for account in restrictions::accounts_with(index, accounts::FAMILY, AccountTag::Record as u8, None, usize::MAX)?
         {
             let residence = residence::of(index, account)?;

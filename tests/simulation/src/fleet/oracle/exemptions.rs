@@ -4,6 +4,7 @@ use crate::fleet::{
     history::{Event, History, SKEW},
     plan::ACCOUNTS,
     programs::Cell,
+    scenario::Fleet,
 };
 use bulkhead_api::health::{Kind, Problem};
 use bulkhead_cell_index::record::BlobId;
@@ -62,8 +63,10 @@ pub fn may_skip_lost_cell(history: &History, is_announced: bool) -> bool {
 }
 
 /// A directory that is recovered while a cell is lost may never learn the addresses of the cell's nodes.
-pub fn may_have_forgotten_write_off(history: &History) -> bool {
-    history.since(0, 0, &["recover"])
+pub async fn may_have_forgotten_write_off(fleet: &Fleet) -> bool {
+    let are_addresses_noted = super::is_in_cells(fleet, &[r#""record":{"nodes":[{"#]).await;
+    let history = fleet.history();
+    history.since(0, 0, &["recover"]) && !(are_addresses_noted && history.lost.len() == 1)
 }
 
 /// A damaged write cannot be copied out of a returned cell, and a locked one of a purged account has nowhere to go.
