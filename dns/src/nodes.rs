@@ -173,6 +173,6 @@ impl Nodes {
             let count = health.values().filter(|node| node.state == state).count();
             metrics::gauge!("bulkhead_dns_nodes", "state" => label).set(count as f64);
         }
-        metrics::gauge!("bulkhead_dns_table_current").set(u8::from(self.table.is_whole()));
+        metrics::gauge!("bulkhead_dns_table_current").set(u8::from(self.table.is_current()));
     }
 }

@@ -58,7 +58,7 @@ async fn follow_table(fleet: Arc<StandIns>, control_plane: Endpoints, known: wat
         let version = *known.borrow();
         let path = format!("/v1/routing/changes?after={version}");
         match timeout_at(digest_at, control_plane.json(Method::GET, &path, None::<&()>, 2 * DIGEST_EVERY)).await {
-            Ok(Ok(Changes { reset: false, changes })) => {
+            Ok(Ok(Changes { reset: false, changes, .. })) => {
                 known.send_replace(changes.last().map_or(version, |last| last.version));
             }
             Ok(_) => {

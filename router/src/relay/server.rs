@@ -95,7 +95,7 @@ impl Server {
             Envelope::read(&head.headers).ok_or(StatusCode::BAD_REQUEST)?;
         let slot = Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| self.router.table.load().version > 0);
         let slot = slot.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-        if !self.router.table.is_whole() && !head.headers.contains_key(ACCEPTS_STALE) {
+        if !self.router.table.is_current() && !head.headers.contains_key(ACCEPTS_STALE) {
             return Err(STALE);
         }
         if head.headers.contains_key(PADDED) {

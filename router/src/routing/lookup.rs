@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub fn routes(table: Arc<Table>, token: Token) -> axum::Router {
     let look_up = async move |Json(lookup): Json<RouteLookup>| {
         // Read first, because the flag is set only after the current table is in place.
-        let is_current = table.is_whole();
+        let is_current = table.is_current();
         Json(lookup.run(&table.load(), is_current))
     };
     let tokens: Arc<[Token]> = Arc::new([token]);

@@ -109,6 +109,7 @@ impl Sync {
                     self.table.heard(false);
                 }
                 self.table.apply(changes.changes);
+                self.table.set_partial(changes.is_partial);
                 return Ok(!changes.reset);
             }
             () = asked => *refetch_at = now,

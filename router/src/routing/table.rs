@@ -43,8 +43,10 @@ pub struct Table {
     current: ArcSwap<RoutingTable>,
     /// Counts publications, so that a waiter misses none.
     published: watch::Sender<u64>,
-    /// Whether the last call to the control plane succeeded. If so, what is missing in the table does not exist.
-    is_whole: AtomicBool,
+    /// Whether the last call to the control plane succeeded.
+    is_current: AtomicBool,
+    /// Whether the control plane itself may lack some accounts.
+    is_partial: AtomicBool,
     /// Requests a check of the whole table before it is due.
     refetch: Notify,
     on_publish: OnPublish,
@@ -58,7 +60,8 @@ impl Table {
             on_publish,
             current: ArcSwap::from_pointee(saved),
             published: watch::Sender::new(0),
-            is_whole: AtomicBool::new(false),
+            is_current: AtomicBool::new(false),
+            is_partial: AtomicBool::new(false),
             refetch: Notify::new(),
         }
     }
@@ -95,12 +98,20 @@ impl Table {
 
     /// Records whether the control plane answered. Until it has, a saved table may be outdated.
     pub fn heard(&self, heard: bool) {
-        self.is_whole.store(heard, Ordering::Release);
+        self.is_current.store(heard, Ordering::Release);
+    }
+
+    pub fn set_partial(&self, is_partial: bool) {
+        self.is_partial.store(is_partial, Ordering::Release);
+    }
+
+    pub fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Acquire)
     }
 
     /// Whether a key or bucket that is missing in the table does not exist.
     pub fn is_whole(&self) -> bool {
-        self.is_whole.load(Ordering::Acquire)
+        self.is_current() && !self.is_partial.load(Ordering::Acquire)
     }
 
     fn publish(&self, table: RoutingTable) {

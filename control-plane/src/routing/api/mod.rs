@@ -16,7 +16,7 @@ use crate::{
         extract::{self, Params},
         routes::Routes,
     },
-    limits::{JSON_TABLE_ENTRIES_MAX, PRESENCE_LOST, ROUTING_JUMP_MAX},
+    limits::{JSON_TABLE_ENTRIES_MAX, PRESENCE_LOST, RECONCILE_INTERVAL, ROUTING_JUMP_MAX},
     routing::publisher::Publisher,
 };
 use axum::{
@@ -116,10 +116,18 @@ pub async fn changes(
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
     catch_up(&cx, after).await?;
-    // A waiting router must not delay the end of this process. It gets no changes and asks again.
+
+    // A waiting router must neither delay the end of this process nor miss that of a hold. It gets no changes, and
+    // asks again.
     let stopping = cx.env.tasks.stopping();
-    let news = stopping.run_until_cancelled(publisher.changes_after(&cx.directory, after)).await;
-    Ok(Json(news.transpose()?.unwrap_or_default()))
+    let was_on_hold = read::is_on_hold(&cx.directory.local_view())?;
+    let changes = tokio::select! {
+        biased;
+        changes = publisher.changes_after(&cx.directory, after) => changes?,
+        () = stopping.cancelled() => Changes::default(),
+        () = cx.env.clock.pause(RECONCILE_INTERVAL), if was_on_hold => Changes::default(),
+    };
+    Ok(Json(Changes { is_partial: read::is_on_hold(&cx.directory.local_view())?, ..changes }))
 }
 
 /// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new

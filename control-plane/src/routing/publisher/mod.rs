@@ -175,7 +175,7 @@ impl Publisher {
     /// # Errors
     /// When the directory cannot be read, or no leader confirms that this node is up to date.
     pub async fn changes_after(self: &Arc<Self>, directory: &Directory, after: u64) -> Result<Changes, DirectoryError> {
-        let reset = Changes { reset: true, changes: Vec::new() };
+        let reset = Changes { reset: true, ..Changes::default() };
         let mut version = self.version.subscribe();
         for _ in 0..Duration::from_secs(FEED_WAIT_SECONDS).as_millis() / FEED_CONFIRM.as_millis() {
             // The waiting router trusts its table to be current, so a node that is cut off must return an error.
@@ -189,7 +189,7 @@ impl Publisher {
             return Ok(match super::read::changes(&directory.local_view(), after, CHANGES_PER_ANSWER)? {
                 Some(mut changes) => {
                     changes.retain(|change| change.version <= published);
-                    Changes { reset: false, changes }
+                    Changes { changes, ..Changes::default() }
                 }
                 None => reset,
             });

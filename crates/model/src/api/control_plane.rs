@@ -75,4 +75,7 @@ pub struct Claimed {
 pub struct Changes {
     pub reset: bool,
     pub changes: Vec<Versioned>,
+    /// A recovery of the directory is waiting for cells, so the table may lack their accounts and buckets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }

@@ -120,5 +120,5 @@ async fn changes(State(published): State<Shared>, Query(query): Query<HashMap<St
         |published: &Published| published.is_reset || published.changes.iter().any(|change| change.version > after);
     let published = published.wait_for(is_new).await.expect("the control plane lives");
     let changes = published.changes.iter().filter(|change| change.version > after).cloned().collect();
-    Json(Changes { reset: published.is_reset, changes })
+    Json(Changes { reset: published.is_reset, changes, is_partial: false })
 }
