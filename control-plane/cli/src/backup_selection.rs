@@ -32,11 +32,7 @@ pub async fn outdated(api: &Connection) -> Result<String, CliError> {
 
     let mut lines = String::new();
     for stored in all_stored(api).await?.iter().filter(|one| one.cell.is_some() && !own.contains(&one.account_id)) {
-        let restore = match api.call(backups::LAST_RESTORE.of(&stored.account_id)).await {
-            // The account was never restored.
-            Err(CliError::Refused(_)) => continue,
-            restore => restore?,
-        };
+        let Some(restore) = api.find(backups::LAST_RESTORE.of(&stored.account_id)).await? else { continue };
         let newer = stored.points.iter().map(|point| point.at).max().filter(|at| *at > restore.began);
         if let Some(at) = newer.filter(|_| matches!(restore.what, Restored::Account { .. })) {
             lines += &format!(

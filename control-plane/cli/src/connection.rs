@@ -239,6 +239,14 @@ impl Connection {
         self.send_text(target, body.into()).await
     }
 
+    /// Reads a resource. Returns `None` only if the control plane says that it does not exist.
+    pub async fn find<A: DeserializeOwned>(&self, target: Target<(), A>) -> Result<Option<A>, CliError> {
+        match self.exchange(target.method, &target.path, Bytes::new()).await {
+            Err(ClientError::Refused { status: http::StatusCode::NOT_FOUND, .. }) => Ok(None),
+            response => response.and_then(|body| read(&body)).map(Some).map_err(|error| self.failure(error)),
+        }
+    }
+
     pub async fn send<Q: Serialize, A: DeserializeOwned>(
         &self,
         target: impl Into<Target<Q, A>>,
@@ -437,6 +445,20 @@ mod tests {
         assert_eq!(change([loopback(1), whole]).await, Ok(7));
         assert_eq!(change([unsure, whole]).await, Err("outcome_unknown".into()));
         assert_eq!(change([cut_off, loopback(1)]).await, Err(UNAVAILABLE.into()), "one answers, and says why not");
+    }
+
+    #[tokio::test]
+    async fn unavailable_resource_is_not_reported_as_missing() {
+        let env = Env::for_tests(1);
+        for (status, expected) in [(StatusCode::NOT_FOUND, Some(None)), (StatusCode::SERVICE_UNAVAILABLE, None)] {
+            let routes = Router::new().fallback(async move || status);
+            let server = serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port");
+            let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
+
+            let found = connection.find(Endpoint::<(), u64>::get("/", "").into()).await;
+
+            assert_eq!(found.ok(), expected, "{status}");
+        }
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub struct ImportRestrictions {
     /// The time of each account's latest loss.
     losses: BTreeMap<AccountId, Timestamp>,
     pending: VecDeque<AccountId>,
+    /// The pending accounts for which a recovery no longer waits, because an attempt has failed.
+    failed: BTreeSet<AccountId>,
     stage: Stage,
     /// Whether all accounts in the target have yet to be queued.
     needs_listing: bool,
@@ -65,6 +67,7 @@ impl ImportRestrictions {
             records,
             losses: BTreeMap::new(),
             pending: VecDeque::new(),
+            failed: BTreeSet::new(),
             stage: Stage::Complete,
             needs_listing: false,
         }
@@ -98,6 +101,7 @@ impl ImportRestrictions {
         self.needs_listing |= stage != self.stage && stage != Stage::Complete;
         self.stage = stage;
         if self.needs_listing {
+            self.failed.clear();
             let archive = open_target(&self.cx).boxed().await?;
             if let Some(archive) = &archive {
                 let queued = BTreeSet::from_iter(self.pending.clone());
@@ -111,13 +115,16 @@ impl ImportRestrictions {
 
         // An account that fails must not hold up the others.
         self.pending.rotate_left(1);
-        if let Some(archive) = open_target(&self.cx).boxed().await? {
+        let archive = open_target(&self.cx).boxed().await.inspect_err(|_| self.failed.extend(&self.pending))?;
+        self.failed.insert(account);
+        if let Some(archive) = archive {
             let stored = backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
             if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
                 reserve_names(&self.cx, &archive, account).boxed().await?;
             }
         }
         self.pending.pop_back();
+        self.failed.remove(&account);
         Ok(Duration::ZERO)
     }
 }
@@ -128,7 +135,8 @@ impl Job for ImportRestrictions {
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         let result = self.import_next().await;
-        self.cx.trust.set_reading_backups(result.is_ok() && !self.pending.is_empty());
+        let cannot_list = self.needs_listing && result.is_err();
+        self.cx.trust.set_reading_backups(!cannot_list && self.failed.len() < self.pending.len());
         result
     }
 }
