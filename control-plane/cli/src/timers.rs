@@ -173,8 +173,8 @@ fn text(all: &[Listed], names: &Names) -> String {
     if let Some(table) = resources(all, names, |timers| &timers.paused_object_access) {
         text.push_str(&format!(
             "These grant no access, because the tenant's latest changes to some of them were undone:\n{table}\
-             Their buckets are not replicated meanwhile. Once the tenant has repeated the changes, run \
-             `{confirm} --object-access`.\n"
+             Their buckets are not replicated meanwhile. Once the tenant has repeated the latest changes of ACLs, \
+             tags and legal holds, run `{confirm} --object-access`.\n"
         ));
     }
     if !keys.is_empty() {

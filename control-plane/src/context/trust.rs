@@ -81,8 +81,9 @@ impl Trust {
             if let Subject::MisusedToken(name) = subject {
                 conflicts.push(format!(
                     "token {name} made changes after its revocation. Its resumptions, undeletions, access keys and \
-                     added regions were undone. Review its other changes, and the use of those keys, with `bulkhead \
-                     audit`, then run `bulkhead control-plane recovery --finish`"
+                     added regions were undone, and the accounts of those keys are suspended. Review its other \
+                     changes, and the use of those keys, with `bulkhead audit`. Then resume the accounts, and run \
+                     `bulkhead control-plane recovery --finish`"
                 ));
             }
         }

@@ -17,7 +17,7 @@ from support.disasters import (
 )
 from support.errors import DENIED, outcome
 from support.fleet import FAR, Account, moment, one_cell, read, wait
-from support.identities import accounts_in_two_cells, with_key
+from support.identities import accounts_in_two_cells, create_user, with_key
 from support.policies import allow, policy
 from support.unsent import fail_over
 
@@ -276,13 +276,18 @@ def test_access_that_a_revoked_token_grants_during_a_recovery_is_withdrawn(fleet
     keys = [fleet.json(*former, "key", "create", other.id), fleet.json(*former, "user", "key", "create", other.id, "reader")]
     intruders = [suspended.s3] + [with_key(other, key["access_key_id"], key["secret_access_key"]).s3 for key in keys]
     wait("the access", lambda: all(s3.list_buckets() for s3 in intruders))
+    root = with_key(other, keys[0]["access_key_id"], keys[0]["secret_access_key"])
+    accomplice = create_user(root, "accomplice", policy(allow()))
+    wait("the indirect access", accomplice.s3.list_buckets)
 
     fleet.nodes("start", "c1")
 
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
     assert fleet.json("account", "show", suspended.id)["state"] == "suspended"
+    wait("the suspension", lambda: outcome(accomplice.s3.list_buckets) == DENIED)
+    fleet.run("account", "resume", other.id)
+    wait("the owner's access", other.s3.list_buckets)
     wait("the withdrawal", lambda: all(outcome(s3.list_buckets) in (DENIED, "InvalidAccessKeyId") for s3 in intruders))
-    other.s3.list_buckets()
 
     fleet.control_plane("stop")
     fleet.control_plane("start")
@@ -417,3 +422,21 @@ def test_bucket_name_stays_with_the_owner_that_an_older_directory_does_not_know(
     assert "bucket data: the name now belongs to another account" in report
     assert fleet.has(former)
     owner.assert_holds("data", {"k": b"body"})
+
+
+def test_key_that_only_an_unreachable_cell_knows_is_not_called_invalid(fleet):
+    neighbours = accounts_in_two_cells(fleet)
+    older = snapshot(fleet)
+    account = fleet.account("newer")
+    home = account.cell()
+    neighbour = next(one for one in neighbours if one.cell() != home)
+    fleet.nodes("kill", home)
+
+    recover_directory_on_hold(fleet, older)
+
+    # Only the recovered routing table has this key.
+    key = wait("a new key", lambda: fleet.json("key", "create", neighbour.id))
+    wait("the new table", with_key(account, key["access_key_id"], key["secret_access_key"]).s3.list_buckets)
+    wait("a temporary error", lambda: outcome(account.s3.list_buckets) == "ServiceUnavailable")
+    fleet.run("cell", "write-off", home, "--yes")
+    wait("a permanent error", lambda: outcome(account.s3.list_buckets) == "InvalidAccessKeyId")

@@ -9,6 +9,8 @@ from support.disasters import (
     health,
     is_in_index,
     recover_directory,
+    recover_directory_on_hold,
+    snapshot,
     write_off,
 )
 from support.errors import outcome
@@ -104,3 +106,17 @@ def test_written_off_cell_is_remembered_after_a_recovery_from_the_cells(fleet, a
         fleet.run("account", "failover", account.id, "--to", other, "--force", "--yes")
 
     account.assert_holds("data", bodies)
+
+
+@pytest.mark.release
+def test_older_directory_reports_that_it_has_undone_a_write_off(fleet):
+    older = snapshot(fleet)
+    write_off(fleet, "c1")
+    wait("the note of the write-off", lambda: is_in_index(fleet, "c2", '"written_off":[{'))
+
+    recover_directory_on_hold(fleet, older)
+
+    wait("the report", lambda: "cell c1 was written off" in fleet.run("control-plane", "recovery", check=False).output)
+    fleet.run("cell", "write-off", "c1", "--yes")
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait("the end of the report", lambda: fleet.json("control-plane", "recovery")["conflicts"] == [])

@@ -107,14 +107,19 @@ fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)
     let after: Key = parse(change.after.as_deref())?;
 
     let is_granted = !after.disabled && before.is_none_or(|before| before.disabled);
-    is_granted.then(|| (after.account, vec![Subject::DisabledKey(id)]))
+    is_granted.then(|| (after.account, key_withdrawals(id)))
 }
 
 /// Disables an access key that was created for a user.
 fn user_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
     let (id, _) = change.target.strip_prefix("key ")?.split_once(" of user ")?;
     let id: AccessKeyId = id.parse().ok()?;
-    Some((id.account()?, vec![Subject::DisabledKey(id)]))
+    Some((id.account()?, key_withdrawals(id)))
+}
+
+/// The key may have created other credentials or changed policies, so the account is suspended as well.
+fn key_withdrawals(key: AccessKeyId) -> Vec<Subject> {
+    vec![Subject::DisabledKey(key), Subject::Suspension]
 }
 
 fn parse<T: DeserializeOwned>(record: Option<&str>) -> Option<T> {

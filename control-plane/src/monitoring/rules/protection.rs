@@ -55,7 +55,12 @@ pub fn of_standby(
             (format!("last in sync at {}", time(last)), "bulkhead account standby")
         }
     };
-    Some(warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help))
+
+    let mut problem = warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help);
+    if copy.phase() == Some(Phase::Deposed) {
+        problem.tenants = "their last writes and revocations before the failover may be missing".into();
+    }
+    Some(problem)
 }
 
 /// A backup that has failed, is unusable, or is a whole interval late.

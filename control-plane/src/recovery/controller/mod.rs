@@ -151,6 +151,7 @@ impl Keeper {
             if self.rebuild(&before, &mut census, unheard.is_empty()).await? {
                 return Ok(false);
             }
+            census.conflicts.extend(notes::conflicts(&*before, &census.reports)?);
             // A silent host may have a cell that nobody knows. `--finish` accepts that.
             let hosts = if fleet.recovery == Recovery::Done { Vec::new() } else { hosts };
             if !unheard.is_empty() || !hosts.is_empty() {

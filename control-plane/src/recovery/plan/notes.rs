@@ -104,6 +104,10 @@ impl Notes {
         })
     }
 
+    fn has_partial_backup_list(&self) -> bool {
+        !self.lists_all_backed_up && !self.backed_up.is_empty()
+    }
+
     /// The text that is stored in a cell at time `at`.
     pub fn text(&self, at: Timestamp) -> String {
         serde_json::to_string(&Self { at, ..self.clone() }).expect("plain data with string keys")
@@ -222,6 +226,28 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     Ok(backups.into_iter().map(Proposal::from).chain(undo_days.into_iter().map(Proposal::from)).collect())
 }
 
+/// Describes the operators' decisions that the directory has missed, and that the recovery cannot repeat.
+pub fn conflicts(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<String>, StoreError> {
+    let notes = newest(reports);
+    let mut conflicts = Vec::new();
+    for NotedWriteOff { id, .. } in &notes.written_off {
+        if read::cell(view, id)?.is_some_and(|record| cell::is_routed(&record.state)) {
+            conflicts.push(format!(
+                "cell {id} was written off, but the recovered directory has it in service. If the cell is down, write \
+                 it off again. Otherwise it serves the accounts that no other cell has; drain it if it is unreliable"
+            ));
+        }
+    }
+
+    if notes.has_partial_backup_list() {
+        conflicts.push(format!(
+            "the cells remember the backup schedules of only {NOTED_ACCOUNTS_MAX} accounts. Check `bulkhead backup \
+             list`, and repeat any `backup start` or `backup stop` that is missing"
+        ));
+    }
+    Ok(conflicts)
+}
+
 /// The commands that repeat the stops of backups which the directory has missed.
 fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, StoreError> {
     // A directory that went back unnoticed may have started backups again.
@@ -279,6 +305,20 @@ fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<
 mod tests {
     use super::*;
     use crate::machine::tests::{Fleet, account};
+
+    #[test]
+    fn recovery_reports_that_the_notes_lack_some_backup_schedules() {
+        for (count, expected) in [(1, 0), (NOTED_ACCOUNTS_MAX as u64 + 1, 1)] {
+            let mut fleet = Fleet::with_cells(&["c1"], 10);
+            fleet.ok(BackupCommand::StartBackups { accounts: (1..=count).map(account).collect() });
+            let notes = Notes::of(&fleet.store, &BTreeMap::new(), &Notes::default()).expect("readable");
+            let mut report = Report::default();
+            report.configuration.notes = Some(notes.text(Timestamp(1)));
+            let reports = BTreeMap::from([("c1".parse().expect("a label"), report)]);
+
+            assert_eq!(conflicts(&fleet.store, &reports).expect("readable").len(), expected, "{count} accounts");
+        }
+    }
 
     #[test]
     fn stop_is_repeated_only_if_no_backups_were_started_after_it() {

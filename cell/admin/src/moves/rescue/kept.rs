@@ -45,7 +45,8 @@ impl Moves {
         let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(()) };
         if kept.origin.has_lost_key && !allow_sse_s3 {
             return Err(permanent(
-                "the version's KMS key is missing; use --allow-sse-s3 to merge it with SSE-S3 instead",
+                "the version's KMS key is missing, and the tenant may have disabled or deleted it; if everybody who \
+                 can read the bucket may read this version, use --allow-sse-s3 to merge it with SSE-S3",
             ));
         }
         if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Named(_))) {
