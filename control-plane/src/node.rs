@@ -335,7 +335,7 @@ fn start_jobs(
     cx.control_cells(CollectRestrictions::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     cx.control_cells(RescueWrittenOff(cx.clone()));
-    cx.control(FinishCellRecoveries(cx.clone()));
+    cx.control(FinishCellRecoveries::new(cx.clone()));
     cx.control(ImportRestrictions::new(cx.clone()));
     if probe_seconds > 0 {
         cx.control_pool(Probes::new(Duration::from_secs(probe_seconds)));

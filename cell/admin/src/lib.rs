@@ -156,7 +156,14 @@ impl Admin {
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        let view = self.index.read(self.deadline()).await?;
+        self.query_view(self.index.read(self.deadline()).await?, read).await
+    }
+
+    async fn query_view<T: Send + 'static>(
+        &self,
+        view: IndexView,
+        read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, AdminError> {
         match self.env.tasks.blocking(move || read(&view)).await {
             Ok(found) => Ok(found?),
             Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}")).into()),

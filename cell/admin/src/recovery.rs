@@ -29,7 +29,7 @@ pub(super) fn routes() -> Router<Admin> {
     Router::new()
         .route("/admin/v1/recovery", post(begin).get(show))
         .route("/admin/v1/recovery/index", get(index_copy))
-        .route("/admin/v1/recovery/expel", post(expel))
+        .route("/admin/v1/recovery/expel", post(expel).delete(readmit))
         .route("/admin/v1/recovery/accounts/{account}", put(resume).delete(mark_checked))
         .route("/admin/v1/recovery/finish", post(finish))
         .route("/admin/v1/holdings/unchecked", get(unchecked))
@@ -48,6 +48,11 @@ async fn index_copy(State(admin): State<Admin>) -> Result<Json<IndexCopy>, Admin
 
 async fn expel(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.in_time(admin.index.replica().expel(json(&body)?)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn readmit(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
+    admin.in_time(admin.index.replica().readmit()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

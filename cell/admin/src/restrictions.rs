@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 pub(super) fn routes() -> Router<Admin> {
     Router::new()
         .route("/admin/v1/holdings/restrictions", get(list))
+        .route("/admin/v1/recovery/restrictions", get(list_local))
         .route("/admin/v1/accounts/{account}/restrictions", get(show).post(merge))
         .route("/admin/v1/accounts/{account}/activation", post(activate))
         .layer(DefaultBodyLimit::max(RESTRICTIONS_BODY_BYTES_MAX))
@@ -63,20 +64,30 @@ async fn list(
     State(admin): State<Admin>,
     Query(After { after }): Query<After>,
 ) -> Result<Json<Vec<HeldRestrictions>>, AdminError> {
-    let mut after: Option<AccountId> = after.map(|after| id(&after)).transpose()?;
-    let read = move |view: &IndexView| {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        while bytes < RESTRICTIONS_PAGE_BYTES {
-            after = accounts_with(view.reader(), accounts::FAMILY, AccountTag::Restriction as u8, after, 1)?.pop();
-            let Some(account) = after else { break };
-            let held = HeldRestrictions { account, restrictions: restrictions::of(view.reader(), account)? };
-            bytes += append(&held, Vec::new()).len();
-            page.push(held);
-        }
-        Ok(page)
-    };
-    Ok(Json(admin.query(read).await?))
+    let after = after.map(|after| id(&after)).transpose()?;
+    Ok(Json(admin.query(move |view| read_page(view, after)).await?))
+}
+
+/// Needs no leader, so it also works on a node that a recovery has expelled.
+async fn list_local(
+    State(admin): State<Admin>,
+    Query(After { after }): Query<After>,
+) -> Result<Json<Vec<HeldRestrictions>>, AdminError> {
+    let after = after.map(|after| id(&after)).transpose()?;
+    Ok(Json(admin.query_view(admin.index.local(), move |view| read_page(view, after)).await?))
+}
+
+fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<HeldRestrictions>, StoreError> {
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    while bytes < RESTRICTIONS_PAGE_BYTES {
+        after = accounts_with(view.reader(), accounts::FAMILY, AccountTag::Restriction as u8, after, 1)?.pop();
+        let Some(account) = after else { break };
+        let held = HeldRestrictions { account, restrictions: restrictions::of(view.reader(), account)? };
+        bytes += append(&held, Vec::new()).len();
+        page.push(held);
+    }
+    Ok(page)
 }
 
 /// `turn` selects among the unreported accounts, so that those that keep changing do not hide the others.

@@ -23,7 +23,7 @@ pub async fn run(
     for account in accepted {
         api.send(cell_recovery::ACCEPT.of(&cell), account).await?;
     }
-    if let Some(plan) = api.call(cell_recovery::PLAN.of(&cell)).await? {
+    if let Some(plan) = find_plan(api, cell, Duration::from_secs(wait.wait)).await? {
         name.demand(&warning(cell, &plan), cell.as_str())?;
         let plan = api.send(cell_recovery::BEGIN.of(&cell), &plan).await?;
         if wait.wait == 0 {
@@ -57,6 +57,23 @@ pub async fn run(
             return Err(timeout);
         }
         clock.pause(RECONCILE_INTERVAL).await;
+    }
+}
+
+/// `None` if the cell works. A survivor needs a few seconds to notice that it has lost its majority.
+async fn find_plan(api: &Connection, cell: &CellId, timeout: Duration) -> Result<Option<CellRecoveryPlan>, CliError> {
+    let clock = Clock::system();
+    let deadline = clock.now() + timeout;
+    loop {
+        if let Some(plan) = api.call(cell_recovery::PLAN.of(&cell)).await? {
+            return Ok(Some(plan));
+        }
+
+        match api.call(cell_recovery::SHOW.of(&cell)).await {
+            Ok(_) => return Ok(None),
+            Err(error) if clock.now() >= deadline => return Err(error),
+            Err(_) => clock.pause(RECONCILE_INTERVAL).await,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{CellError, Cells, restrictions::if_supported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
-    api::cell::{AccountDocument, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{AccountDocument, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
 use http::Method;
 use std::net::SocketAddr;
@@ -17,6 +17,21 @@ impl Cells {
 
     pub async fn expel(&self, cell: &CellId, node: SocketAddr, expelled: &[NodeId]) -> Result<(), CellError> {
         self.on_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled)).await
+    }
+
+    pub async fn readmit(&self, cell: &CellId, node: SocketAddr) -> Result<(), CellError> {
+        self.on_node(cell, node, Method::DELETE, "/admin/v1/recovery/expel", None::<&()>).await
+    }
+
+    /// A page of the restrictions in one node's copy of the index.
+    pub async fn local_restrictions(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        after: Option<AccountId>,
+    ) -> Result<Vec<HeldRestrictions>, CellError> {
+        let query = after.map(|after| format!("?after={after}")).unwrap_or_default();
+        self.on_node(cell, node, Method::GET, &format!("/admin/v1/recovery/restrictions{query}"), None::<&()>).await
     }
 
     pub async fn recover_index(&self, cell: &CellId, node: SocketAddr, body: &RecoverIndex) -> Result<(), CellError> {

@@ -452,10 +452,10 @@ impl Cells {
 
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
-        let mut nodes = self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?;
-        if nodes.is_empty() {
-            nodes = self.returned_nodes(cell)?.unwrap_or_default();
-        }
+        let nodes = match self.returned_nodes(cell)? {
+            Some(returned) => returned,
+            None => self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?,
+        };
         Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
     }
 

@@ -62,6 +62,11 @@ impl CellReport {
         self.nodes.iter().flat_map(|one| &one.storage).any(|storage| storage.without_source > 0)
     }
 
+    /// `None` if the node did not respond.
+    pub fn status_of(&self, node: NodeId) -> Option<&NodeStatus> {
+        self.nodes.iter().flat_map(|summary| &summary.status).find(|status| status.node == node)
+    }
+
     /// The latest recovery of the cell's index that any node knows.
     pub fn recovery(&self) -> Option<&IndexRecovery> {
         self.nodes.iter().flat_map(|one| &one.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))

@@ -1,38 +1,68 @@
-//! Finishes the recoveries of cells: checks their accounts, and informs expelled nodes that return.
+//! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return.
 
-use super::plan::accounts::{self, CheckError, Verdict};
+use super::plan::{
+    accounts::{self, CheckError, Verdict},
+    expelled,
+};
 use crate::{
-    accounts::command::MergeRestrictions,
-    cell_client::{CellError, summary::CellReport},
+    cell_client::summary::CellReport,
     context::{Context, controller::Controller},
-    directory::{DirectoryError, format::V13, read, record::Cell},
+    directory::{record::Cell, rules::cell},
     limits::{ACCOUNTS_CHECKED_AT_ONCE, RECONCILE_INTERVAL},
 };
 use bulkhead_model::{
-    CellId,
+    CellId, NodeId,
     api::cell::{IndexRecovery, UncheckedAccount},
-    restrictions::{Restrictions, Subject},
 };
 use bulkhead_service::jobs::Job;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-pub struct FinishCellRecoveries(pub Context);
+pub struct FinishCellRecoveries {
+    cx: Context,
+    /// For each expelled node, the log position up to which its revocations have been imported.
+    imported: BTreeMap<(CellId, NodeId), u64>,
+}
+
+impl FinishCellRecoveries {
+    pub fn new(cx: Context) -> Self {
+        Self { cx, imported: BTreeMap::new() }
+    }
+
+    async fn handle_expelled(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
+        expelled::inform(&self.cx, id, &cell.nodes, report).await?;
+
+        for node in &cell.nodes {
+            let Some(status) = report.status_of(node.node).filter(|status| status.is_expelled()) else { continue };
+            let key = (id.clone(), node.node);
+            if self.imported.get(&key) != Some(&status.applied) {
+                expelled::import_restrictions(&self.cx, id, node).await?;
+                self.imported.insert(key, status.applied);
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Job for FinishCellRecoveries {
     const NAME: &'static str = "cell recoveries";
     type Error = CheckError;
 
     async fn step(&mut self) -> Result<Duration, CheckError> {
-        let cx = &self.0;
+        let cells = self.cx.directory.local_cells()?;
+        self.imported.retain(|(id, expelled), _| {
+            cells.get(id).is_some_and(|cell| cell.nodes.iter().any(|node| node.node == *expelled))
+        });
+
         let mut result = Ok(());
-        for (id, cell) in cx.directory.local_cells()?.iter() {
-            let Some(report) = cx.watch.report(id) else { continue };
-            let is_recorded = record_expulsions(cx, id, &report).await;
-            let may_check = is_recorded.is_ok();
-            result = result.and(is_recorded).and(inform_expelled(cx, (id, cell), &report).await);
+        for (id, cell) in cells.iter().filter(|(_, record)| cell::runs(&record.state)) {
+            let Some(report) = self.cx.watch.report(id) else { continue };
+            let recorded = expelled::record(&self.cx, id, &report).await.map_err(CheckError::from);
+            let may_check = recorded.is_ok();
+            result = result.and(recorded).and(self.handle_expelled(id, cell, &report).boxed().await);
+
             if let Some(recovery) = report.recovery().filter(|recovery| may_check && !recovery.is_finished) {
-                result = result.and(check_accounts(cx, id, recovery).boxed().await);
+                result = result.and(check_accounts(&self.cx, id, recovery).boxed().await);
             }
         }
         result.map(|()| RECONCILE_INTERVAL)
@@ -42,41 +72,6 @@ impl Job for FinishCellRecoveries {
 impl Controller for FinishCellRecoveries {
     /// The directory's own recovery waits for this one.
     const RUNS_ON_HOLD: bool = true;
-}
-
-/// The expelled nodes may be a majority, and may start again while all survivors are down.
-async fn record_expulsions(cx: &Context, id: &CellId, report: &CellReport) -> Result<(), CheckError> {
-    let Some(recovery) = report.recovery().filter(|_| cx.directory.replica().version() >= V13) else { return Ok(()) };
-    let known = fleet_restrictions(cx)?;
-    let mut restrictions = known.clone();
-    for &node in recovery.expelled.iter().filter(|node| !known.is_expelled(id, **node)) {
-        restrictions.impose(Subject::ExpelledNode { cell: id.clone(), node }, cx.env.clock.wall());
-    }
-
-    if restrictions != known {
-        let restrictions = restrictions.newer_than(&known);
-        let merge = MergeRestrictions { account: None, restrictions, needs_delivery: false };
-        cx.directory.propose(merge).await.map_err(CellError::from)?;
-    }
-    Ok(())
-}
-
-fn fleet_restrictions(cx: &Context) -> Result<Restrictions, CellError> {
-    Ok(read::restrictions(&cx.directory.local_view(), None).map_err(DirectoryError::from)?)
-}
-
-/// An expelled node normally learns that from a survivor, but may reach none of them.
-async fn inform_expelled(cx: &Context, (id, cell): (&CellId, &Cell), report: &CellReport) -> Result<(), CheckError> {
-    let restrictions = fleet_restrictions(cx)?;
-    for node in &cell.nodes {
-        let is_expelled = restrictions.is_expelled(id, node.node)
-            || report.recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
-        let mut statuses = report.nodes.iter().flat_map(|answer| &answer.status);
-        if is_expelled && statuses.any(|status| status.node == node.node && !status.wiped) {
-            cx.cells.expel(id, node.admin, &[node.node]).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), CheckError> {

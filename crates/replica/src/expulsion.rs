@@ -1,7 +1,7 @@
 //! The nodes that a [recovery](crate::recovery) has expelled from the group.
 //!
 //! A survivor neither calls these nodes nor accepts their calls. A node that learns of its own expulsion does the same
-//! with all others, so it can never again vote, lead or confirm a read.
+//! with all others, so it cannot vote, lead or confirm a read.
 
 use crate::store::files;
 use parking_lot::RwLock;
@@ -36,8 +36,16 @@ impl Expulsions {
 
     /// Takes effect at once, and blocks until the change is durable.
     pub fn add(&self, new: impl IntoIterator<Item = u64>) -> io::Result<()> {
+        self.update(|nodes| nodes.extend(new))
+    }
+
+    pub fn remove_self(&self) -> io::Result<()> {
+        self.update(|nodes| nodes.retain(|node| *node != self.own_id))
+    }
+
+    fn update(&self, change: impl FnOnce(&mut BTreeSet<u64>)) -> io::Result<()> {
         let mut nodes = self.nodes.write();
-        nodes.extend(new);
+        change(&mut nodes);
         let lines: Vec<_> = nodes.iter().map(|node| format!("{node}\n")).collect();
         files::replace(&self.path, lines.concat().as_bytes())
     }

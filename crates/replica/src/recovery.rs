@@ -60,7 +60,7 @@ impl Replica {
         Ok(state.last_log_id.filter(|_| !self.parts.served.is_wiped()))
     }
 
-    /// Permanently ends all contact with `nodes`, which may include this one.
+    /// Durably ends all contact with `nodes`, which may include this one.
     ///
     /// # Errors
     /// When the change cannot be saved.
@@ -68,6 +68,16 @@ impl Replica {
         let expulsions = Arc::clone(&self.parts.peers.expulsions);
         let save = move || expulsions.add(nodes.iter().map(|node| node.0));
         Box::pin(async move { on_disk(&self.parts.env.tasks, save).await.map_err(refused) })
+    }
+
+    /// Lets this expelled node form its old group again with other expelled nodes, so that their data can be read.
+    /// It is expelled again as soon as it reaches a survivor.
+    ///
+    /// # Errors
+    /// When the change cannot be saved.
+    pub fn readmit(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
+        let expulsions = Arc::clone(&self.parts.peers.expulsions);
+        Box::pin(async move { on_disk(&self.parts.env.tasks, move || expulsions.remove_self()).await.map_err(refused) })
     }
 
     /// Makes this node the only voter among `members`. Its whole log will be committed, followed by `command`.

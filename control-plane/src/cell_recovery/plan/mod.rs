@@ -2,4 +2,5 @@
 
 pub mod accounts;
 mod copies;
+pub mod expelled;
 pub mod survivors;

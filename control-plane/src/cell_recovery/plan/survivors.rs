@@ -55,8 +55,9 @@ impl<'a> Survey<'a> {
         let mut survivors: Vec<_> = try_join_all(examinations).await?.into_iter().flatten().collect();
         if survivors.is_empty() {
             return Err(Failure::conflict(format!(
-                "no running node of cell {id} has an index. Start every node whose index disk is readable. If there \
-                 is none, fail over the accounts and write the cell off"
+                "no running node of cell {id} has a usable index. Start every node whose index disk is readable. If \
+                 there is none, fail over the accounts and write the cell off. Keep any nodes running that an earlier \
+                 recovery has expelled, so that the write-off can save their data"
             )));
         }
         survivors.sort_by_key(|one| std::cmp::Reverse((one.index.log_end, !one.index.is_damaged, one.node.node)));

@@ -338,7 +338,7 @@ impl CellKeeper {
                 return status.err().filter(CellError::is_of_another_fleet).map(|error| error.to_string());
             }
             if let Some(rescue) = rescue {
-                let has_data = status.is_ok_and(|status| !status.wiped && status.applied > 0);
+                let has_data = status.is_ok_and(|status| status.applied > 0);
                 let why = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
                 return (has_data && !matches!(rescue, Rescue::Saved | Rescue::Ended) && cell.nodes.contains(&node))
                     .then_some(why);

@@ -33,9 +33,13 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
     };
     let mut found = Vec::new();
     if status.wiped {
-        let what = "has lost its data and cannot rejoin the cell";
         let help = if replaced { format!("wait; node {name} is already being replaced") } else { replace.clone() };
-        found.push(warning(Kind::NodeWiped, &subject, what, NOTHING_YET, help));
+        found.push(if status.is_expelled() {
+            let impact = "writes that only this node has are missing, including any from after the recovery";
+            warning(Kind::NodeWiped, &subject, "was expelled by a recovery and cannot rejoin the cell", impact, help)
+        } else {
+            warning(Kind::NodeWiped, &subject, "has lost its data and cannot rejoin the cell", NOTHING_YET, help)
+        });
     } else if !status.ready {
         let what = format!("not ready: waiting for {}", status.waits_for.join(", "));
         found.push(warning(

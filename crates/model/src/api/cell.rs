@@ -8,6 +8,8 @@
 //! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
 //! | `GET /admin/v1/recovery/index` | – | [`IndexCopy`] |
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
+//! | `DELETE /admin/v1/recovery/expel` | – | `204`; the node forgets its own expulsion |
+//! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`HeldRestrictions`]`]` from the node's own index |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
 //! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
@@ -176,6 +178,11 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Whether the node still has its index, but knows that a recovery has expelled it.
+    pub fn is_expelled(&self) -> bool {
+        self.wiped && self.applied > 0
+    }
+
     /// Whether this member has a vote.
     pub fn votes(&self, member: NodeId) -> bool {
         self.roles.iter().all(|role| role.node != member || role.votes)

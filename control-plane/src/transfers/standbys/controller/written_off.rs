@@ -19,13 +19,17 @@ use crate::{
 };
 use anyhow::Context as _;
 use bulkhead_api::{CellNode, CellState};
-use bulkhead_model::{AccountId, CellId, Epoch, api::cell::CopyKind};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::cell::{CopyKind, NodeStatus},
+};
 use bulkhead_moves::{
     Order,
     call::{Call, Terms},
     rescue::{self, Search},
 };
 use futures::{FutureExt as _, future::join_all};
+use std::net::SocketAddr;
 
 pub struct RescueWrittenOff(pub Context);
 
@@ -44,13 +48,14 @@ impl PerCell for RescueWrittenOff {
 }
 
 async fn step(cx: Context, cell: CellId, known: WrittenOffCell) -> Result<(), DirectoryError> {
-    let has_returned = join_all(known.nodes.iter().map(|node| has_data(&cx, &cell, node))).await.contains(&true);
-    let rescue = if !has_returned {
+    let answers = join_all(known.nodes.iter().map(|node| returned_node(&cx, &cell, node))).await;
+    let returned: Vec<_> = answers.into_iter().flatten().collect();
+    let rescue = if returned.is_empty() {
         if known.rescue == Rescue::Saved { Rescue::Saved } else { Rescue::Waiting }
     } else if known.rescue == Rescue::Waiting {
         Rescue::Running("keep its nodes running while their writes are saved".into())
     } else {
-        match save_all(&cx, &cell).boxed().await {
+        match save_all(&cx, &cell, &returned).boxed().await {
             Ok(()) => Rescue::Saved,
             // The nodes may have been removed during this pass.
             Err(_) if known.rescue == Rescue::Saved && cx.cells.held_copies(&cell).await.is_err() => Rescue::Saved,
@@ -65,18 +70,37 @@ async fn step(cx: Context, cell: CellId, known: WrittenOffCell) -> Result<(), Di
     Ok(())
 }
 
-async fn has_data(cx: &Context, cell: &CellId, node: &CellNode) -> bool {
+struct ReturnedNode {
+    admin: SocketAddr,
+    status: NodeStatus,
+}
+
+/// `None` unless the node is running with its index.
+async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
     // Fetching the cell's token may run a command, so the first call has none.
-    !cx.cells.is_silent(node).await
-        && cx
-            .cells
-            .status(cell, node.admin)
-            .await
-            .is_ok_and(|status| status.cell == *cell && !status.wiped && status.applied > 0)
+    if cx.cells.is_silent(node).await {
+        return None;
+    }
+
+    let status = cx.cells.status(cell, node.admin).await.ok()?;
+    (status.cell == *cell && status.applied > 0).then_some(ReturnedNode { admin: node.admin, status })
+}
+
+/// If the survivors of a recovery are lost too, the nodes that it has expelled have the cell's last index.
+async fn readmit_expelled(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<()> {
+    let fleet = read::restrictions(&cx.directory.local_view(), None)?;
+    if returned.iter().all(|node| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node)) {
+        for node in returned.iter().filter(|node| node.status.is_expelled()) {
+            cx.cells.readmit(cell, node.admin).await?;
+        }
+    }
+    Ok(())
 }
 
 /// An account that cannot be saved does not hold up the others.
-async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+async fn save_all(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<()> {
+    readmit_expelled(cx, cell, returned).await?;
+
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
 
