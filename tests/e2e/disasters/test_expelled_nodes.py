@@ -45,7 +45,7 @@ def test_account_is_copied_out_of_expelled_nodes_if_the_recovered_node_is_lost(f
     start_expelled_nodes(fleet, home)
     fleet.run("node", "kill", f"{home}-3")
 
-    wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes"))
+    wait("the write-off", lambda: fleet.run("cell", "write-off", home, "--yes", "--wait", 0))
 
     wait("the advice", lambda: f"account standby add {account.id}" in health(fleet))
     fleet.run("account", "standby", "add", account.id, "--to", other, "--wait", DEADLINE_SECONDS)

@@ -210,6 +210,10 @@ impl CellKeeper {
         if cell::runs(&cell.state) {
             self.keep_running(id, cell).await?;
         }
+        // A stopped node could not be rescued, and would be removed with its data.
+        if cell.state == CellState::Lost && self.is_needed(id, cell).await?.is_some() {
+            return Ok(());
+        }
         if matches!(cell.state, CellState::Failed { .. } | CellState::Lost) {
             // Somebody may have started the processes by hand.
             return Ok(self.provisioner.nodes.stop(Of { id, cell }).await?);
