@@ -1,6 +1,6 @@
 //! Tests of backups and object restores, using a single-node index and three in-memory chunk stores.
 
-use super::Moves;
+use super::{Moves, error::MoveError};
 use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node, until};
 use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk};
 use bulkhead_cell_index::{
@@ -102,19 +102,23 @@ impl Setup {
     }
 
     async fn restore_since(&self, began: Timestamp) -> ObjectRestore {
+        self.try_restore(began).await.expect("answered")
+    }
+
+    async fn try_restore(&self, began: Timestamp) -> Result<ObjectRestore, MoveError> {
         let object = self.objects["k"].clone();
         let body = object.body.as_deref().and_then(parse_id).map(|origin| self.bodies[&origin].clone());
         let mut wanted = RestoreObject { bucket: BUCKET.into(), key: "k".into(), object, body, began, verified: 0 };
         loop {
-            let answer = self.moves.restore_object(account(1), wanted.clone()).await.expect("answered");
+            let answer = self.moves.restore_object(account(1), wanted.clone()).await?;
             if let ObjectRestore::Storing(Receipt::Needs { import, blobs }) = &answer {
                 for (index, _) in blobs[0].chunks() {
                     let chunk = self.chunks[&(blobs[0].id, index)].clone();
-                    self.moves.write_chunk(account(1), *import, (0, index), chunk).await.expect("stored");
+                    self.moves.write_chunk(account(1), *import, (0, index), chunk).await?;
                 }
                 self.moves.commit(account(1), *import).await.expect("committed");
             }
-            let ObjectRestore::Intact { next: Some(next), .. } = answer else { return answer };
+            let ObjectRestore::Intact { next: Some(next), .. } = answer else { return Ok(answer) };
             wanted.verified = next;
         }
     }
@@ -179,6 +183,36 @@ async fn an_object_whose_key_is_unusable_or_that_was_written_meanwhile_is_skippe
     for (state, reason) in [(Some(KeyState::Disabled), "is disabled"), (None, "has been destroyed")] {
         setup.change(&key, state).await;
         assert!(is_skipped(&setup.restore().await, reason), "{reason}");
+        assert_eq!(setup.get().await, b"new");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn object_is_not_restored_if_its_key_version_has_another_secret() {
+    let mut setup = Setup::start().await;
+    let moves = setup.moves.clone();
+    let cell = &moves.cell;
+    let new = || NewKey { description: "", policy: None, may_lock_out: false, tags: Vec::new() };
+    let key = manage(cell, &caller(cell), "kms:CreateKey", |keys| keys.create(new())).await.expect("created");
+    let view = moves.serving(account(1)).await.expect("a view");
+    let account_key = moves.open_account_key(&view, account(1)).await.expect("readable").expect("created");
+    let with_new_secrets = || {
+        let mut key = NamedKey { versions: Vec::new(), ..key.clone() };
+        (0..2).for_each(|_| account_key.add_version(&cell.env.rng, &mut key));
+        key
+    };
+
+    for size in [3, 100_000] {
+        setup.change(&with_new_secrets(), Some(KeyState::Enabled)).await;
+        let method = Method::Named { key: Some(key.id.to_string()), context: Default::default() };
+        setup.put(vec![7; size], Some(method)).await;
+        setup.back_up().await;
+        setup.put("new", None).await;
+        setup.change(&with_new_secrets(), Some(KeyState::Enabled)).await;
+
+        let result = setup.try_restore(Timestamp(u64::MAX)).await;
+
+        assert!(matches!(result, Err(MoveError::NotAuthentic)), "{size} bytes: {result:?}");
         assert_eq!(setup.get().await, b"new");
     }
 }

@@ -4,6 +4,7 @@ use super::{Moves, arrivals::Arrival, error::MoveError};
 use bulkhead_cell_index::{
     bytes::chunk_count,
     command::{Command, Refusal},
+    encryption::KeyKind,
     format,
     record::{BlobId, BucketId, Layout, Object, Segment},
     replication::{Received, ReplicationCommand},
@@ -12,7 +13,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::DataKey,
+    data_keys::{DataKey, for_backup},
     encryption::{
         Secret,
         blocks::{BlobCipher, ChunkPlace},
@@ -39,7 +40,8 @@ pub struct Incoming {
 /// Decrypts the chunks of an object, and encrypts them with another key. Their sizes stay the same.
 pub struct Recipher {
     from: Secret,
-    to: Secret,
+    /// `None` only checks that the chunks can be decrypted.
+    to: Option<Secret>,
     /// Each incoming segment with its local blob id.
     blobs: Vec<(Segment, BlobId)>,
 }
@@ -53,8 +55,13 @@ impl Recipher {
         let len = u32::try_from(rest).map_or(segment.chunk_bytes, |rest| rest.min(segment.chunk_bytes));
         let place =
             ChunkPlace { index, len, is_last: u64::from(index) + 1 >= chunk_count(segment.len, segment.chunk_bytes) };
-        let plain = BlobCipher::new(&self.from, segment.blob).decrypt(place, &(0..len), stored);
-        Ok(BlobCipher::new(&self.to, *own).encrypt(place, &plain.map_err(|_| MoveError::NotAuthentic)?).into())
+
+        let cipher = BlobCipher::new(&self.from, segment.blob);
+        let decrypt = |stored| cipher.decrypt(place, &(0..len), stored).map_err(|_| MoveError::NotAuthentic);
+        match &self.to {
+            Some(to) => Ok(BlobCipher::new(to, *own).encrypt(place, &decrypt(stored)?).into()),
+            None => decrypt(stored.clone()).map(|_| stored),
+        }
     }
 }
 
@@ -66,6 +73,23 @@ impl Moves {
             return Err(Refusal::Moved { current: NOT_SERVED }.into());
         }
         Ok(view)
+    }
+
+    /// Earlier builds rotate a KMS key to a random secret. If a recovery has lost such a rotation, the next one reuses
+    /// its number, and an object that needs the lost secret must not replace a readable one.
+    async fn key_check(
+        &self,
+        account: AccountId,
+        kind: &KeyKind,
+        blobs: Vec<(Segment, BlobId)>,
+    ) -> Result<Option<Arc<Recipher>>, MoveError> {
+        if !matches!(kind, KeyKind::Named(named) if named.version > 0) {
+            return Ok(None);
+        }
+
+        let view = self.serving(account).await?;
+        let account_key = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
+        Ok(for_backup(&view, &account_key, kind)?.map(|from| Arc::new(Recipher { from, to: None, blobs })))
     }
 
     /// `keys` are the object's secret and its new key; without them its bytes stay as they are.
@@ -105,10 +129,14 @@ impl Moves {
         };
         let mut recipher = None;
         if let Some((from, to)) = keys {
-            let new = Recipher { from, to: to.secret().clone(), blobs };
+            let new = Recipher { from, to: Some(to.secret().clone()), blobs };
             body = body.map(|body| new.chunk((0, 0), body)).transpose()?;
             (object.encryption, recipher) = (Some(to.encryption), Some(Arc::new(new)));
         } else if let Some(encryption) = &mut object.encryption {
+            recipher = self.key_check(account, &encryption.kind, blobs.clone()).await?;
+            if let Some((check, body)) = recipher.as_ref().zip(body.clone()) {
+                check.chunk((0, 0), body)?;
+            }
             encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
         }
         self.check_room_for(&wanted)?;
@@ -137,21 +165,26 @@ impl Moves {
             _ => return Err(Refusal::NotImported.into()),
         };
         let (mut leases, mut wanted) = (Vec::new(), Vec::new());
+        let mut imported = Vec::new();
         for (segment, source) in segments.iter_mut().zip(sources) {
             if let Entry::Vacant(entry) = local.entry(segment.blob) {
                 let lease = self.cell.index.lease_blob(self.deadline()).await?;
                 let Segment { len, chunk_bytes, .. } = segment.encrypted();
                 wanted.push((Blob { id: source.into(), len, chunk_bytes }, *entry.insert(lease.blob())));
+                imported.push((*segment, lease.blob()));
                 leases.push(lease);
             }
             segment.blob = local[&segment.blob];
         }
         encryption.origins =
             local.into_iter().filter(|(origin, own)| origin != own).map(|(origin, own)| (own, origin)).collect();
+        let check = self.key_check(account, &encryption.kind, imported).await?;
         let references = References { new: wanted.iter().map(|(_, own)| (*own, Vec::new())).collect(), source: None };
         let version = Received::RestoredShared { object: format::encode(&object).into(), references, began };
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
         self.check_room_for(&wanted)?;
-        self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
+        let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
+        arrival.recipher = check;
+        self.expect(account, arrival, wanted).await
     }
 }

@@ -117,6 +117,11 @@ impl Moves {
         };
         let KeyKind::Named(named) = &encryption.kind else { return Ok(None) };
         let (id, account_key) = (named.key, self.cell.keyring.open(account, &stored).await?);
+        if view.named_key(account, id)?.is_some_and(|key| key.versions.len() <= named.version as usize) {
+            return Ok(Some(format!(
+                "a rotation of its KMS key {id} was lost in a recovery; rotate the key and restore again"
+            )));
+        }
         if for_backup(view, &account_key, &encryption.kind)?.is_none() {
             return Ok(Some(format!(
                 "its KMS key {id} has been destroyed, or was lost in a recovery; if it was lost, restore the whole \

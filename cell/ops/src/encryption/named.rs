@@ -1,4 +1,4 @@
-//! The versions of named keys: random secrets, each wrapped by the account's key and bound to the id of its key and its number.
+//! The versions of named keys: secrets, each wrapped by the account's key and bound to the id of its key and its number.
 
 use super::{NotAuthentic, OpenKey, Secret};
 use bulkhead_cell_index::{encryption::NamedKeyId, named_key::NamedKey};
@@ -6,9 +6,16 @@ use bulkhead_service::env::Rng;
 
 impl OpenKey {
     /// Gives a named key of the account its first or its next version.
+    ///
+    /// The first secret is random. Later ones are derived from it and the account's key, so that repeating a rotation
+    /// that a recovery has lost gives the same secret again.
     pub fn add_version(&self, rng: &Rng, key: &mut NamedKey) {
-        let wrapped = self.secret.wrap(rng, &Secret::random(rng), &bound(key.id, key.versions.len()));
-        key.versions.push(wrapped.into());
+        let label = bound(key.id, key.versions.len());
+        let secret = match self.open_version(key, 0) {
+            Ok(first) => self.secret.derive("rotation", first.derive("rotation", &label).bytes()),
+            Err(NotAuthentic) => Secret::random(rng),
+        };
+        key.versions.push(self.secret.wrap(rng, &secret, &label).into());
     }
 
     /// The secret of a version of a named key.

@@ -121,7 +121,7 @@ impl Moves {
                 KeyKind::Account | KeyKind::Named(_) => Ok(Keys::Destroyed),
             };
         };
-        // If both cells rotated a KMS key, the same key version has different secrets.
+        // If an earlier build has rotated a KMS key in one of the cells, the same version can have different secrets.
         let print = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
         if has_account_key
             && for_backup(&view, &own, &encryption.kind)?.is_some_and(|own| print(&own) == print(&secret))
