@@ -163,7 +163,10 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
         }
     }
     let changes = table(["action", "kind", "count", "names"], rows, "Nothing would change.");
-    format!("Rewind to {} ({} compared):\n{changes}", time(target.at), count(preview.compared, "key"))
+    let deletes_users = preview.counts.get("user").is_some_and(|effects| effects.contains_key(&Effect::Delete));
+    let warning =
+        if deletes_users { "The access keys of deleted users are lost, even if you undo the rewind.\n" } else { "" };
+    format!("Rewind to {} ({} compared):\n{changes}{warning}", time(target.at), count(preview.compared, "key"))
 }
 
 fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, String)> {
@@ -191,6 +194,9 @@ fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, Stri
     let untold = failed.saturating_sub(failures.len() as u64);
     lines.extend((untold > 0).then(|| ("not rewound", format!("{untold} more"))));
     lines.push(("to undo it", format!("bulkhead account rewind {account} --at {}{part}", exact(*began))));
+    lines.extend(
+        (*identities > 0).then(|| ("irreversible", "any user that the rewind deleted has lost its access keys".into())),
+    );
     lines
 }
 
