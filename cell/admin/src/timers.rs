@@ -76,6 +76,8 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     timers.paused_key_deletions =
         paused.iter().filter(|item| item.kind == ItemKind::KeyDeletion).map(describe).collect();
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
+    timers.outdated_encryption =
+        paused.iter().filter(|item| item.kind == ItemKind::ObjectEncryption).map(describe).collect();
     timers.paused_object_access.sort();
     timers.paused_deliveries.sort();
     timers.withdrawn_access.sort();
@@ -102,7 +104,7 @@ fn describe(item: &Item) -> String {
         ItemKind::Provider => "identity provider",
         ItemKind::Queue => "queue",
         ItemKind::Topic => "topic",
-        ItemKind::BucketAccess => "bucket",
+        ItemKind::BucketAccess | ItemKind::ObjectEncryption => "bucket",
         ItemKind::Replication => "replication of bucket",
         ItemKind::Lifecycle => "lifecycle rules of bucket",
     };

@@ -177,6 +177,12 @@ fn text(all: &[Listed], names: &Names) -> String {
              tags and legal holds, run `{confirm} --object-access`.\n"
         ));
     }
+    if let Some(table) = resources(all, names, |timers| &timers.outdated_encryption) {
+        text.push_str(&format!(
+            "Objects in these buckets may be readable without the KMS key that the tenant had chosen last:\n{table}\
+             Have the tenant check their encryption and the bucket's default, then run `{confirm}`.\n"
+        ));
+    }
     if !keys.is_empty() {
         text.push_str(
             "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",

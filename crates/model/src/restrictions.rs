@@ -24,7 +24,8 @@ pub enum Subject {
     DeletedKey(AccessKeyId),
     /// One session or share link.
     Session(AccessKeyId),
-    /// All sessions and links that the role with this id issued before the restriction.
+    /// All sessions and links that the role with this id issued before the restriction. With the id of an access key,
+    /// those of all roles that the key has assumed.
     RoleSessions(String),
     /// The operator's token with this digest.
     Token(String),
@@ -80,6 +81,11 @@ pub enum Subject {
         cell: CellId,
         node: NodeId,
     },
+    /// The bucket or one of its objects got another KMS key, whose policy may admit fewer readers.
+    ObjectEncryption {
+        bucket: String,
+        epoch: Epoch,
+    },
 }
 
 impl Subject {
@@ -103,7 +109,7 @@ impl Subject {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
             Self::ExpelledNode { .. } => None,
-            Self::MisusedToken(_) => Some(ENTRY_BYTES),
+            Self::MisusedToken(_) | Self::ObjectEncryption { .. } => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
                 Some(ENTRY_BYTES)
             }

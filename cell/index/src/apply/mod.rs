@@ -231,7 +231,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::CreateBucket { name, owner, claim, location, changes } => {
             buckets::create(draft, name, owner, claim, location, changes)
         }
-        Command::ChangeBucket { bucket, change } => buckets::change(draft, bucket, change),
+        Command::ChangeBucket { bucket, change } => restrictions::protections::change_bucket(draft, bucket, change),
         Command::DeleteBucket { bucket, name } => buckets::delete(draft, bucket, &name),
         Command::SettleClaim { name, claim } => claims::settle(draft, &name, claim),
         Command::OutboxDone { sequence } => Ok(claims::message_done(draft, sequence)),

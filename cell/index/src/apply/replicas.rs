@@ -94,7 +94,8 @@ fn restored(
     if written >= Some(began) {
         return Ok(());
     }
-    restrictions::objects::restrict_revived(draft, state.owner, &state.name, &[ItemKind::ObjectTags], object.modified)?;
+    let kinds = [ItemKind::ObjectTags, ItemKind::ObjectEncryption];
+    restrictions::objects::restrict_revived(draft, state.owner, &state.name, &kinds, object.modified)?;
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
         writer.put(at.key, &Condition::default(), object, content).map(drop)

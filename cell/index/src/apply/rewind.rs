@@ -20,6 +20,7 @@ use crate::{
     past::{Past, PastBucket},
     record::{Bucket, BucketId, Object},
     residence::MoveCommand,
+    restrictions::ItemKind,
     rewind::{self, Counts, Page, Position, Rewind, RewindCommand, Target, Work},
     version::{Marks, Versioning},
 };
@@ -270,6 +271,9 @@ impl Rewinder<'_, '_> {
         let change = match (kind, value) {
             (BucketTag::ByName, None) => return Ok(()),
             (BucketTag::ByName, Some(bucket)) => {
+                let kinds = [ItemKind::ObjectEncryption];
+                restrictions::objects::restrict_revived(self.draft, self.account, name, &kinds, self.rewind.target.at)?;
+
                 let then = format::decode::<Bucket>(&bucket)?.encryption;
                 BucketChange::Encryption {
                     default: Some(then.default),

@@ -14,6 +14,8 @@ pub const OF_PRINCIPAL: &str = ":attributes";
 pub const OF_RESOURCE: &str = ":tags";
 pub const LATEST_VALUE: &str = ":latest";
 pub const SESSION_DURATION: &str = ":duration";
+pub const VERSIONING: &str = " versioning:latest";
+pub const OBJECT_LOCK: &str = " lock:latest";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {
     let tags = tags.iter().map(|(key, value)| format!("PrincipalTag/{key}={value}"));

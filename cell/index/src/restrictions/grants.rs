@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
+const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
 const ALIAS: &str = "kms:ResourceAliases=";
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
@@ -126,7 +127,11 @@ impl Filter {
                 edit(&stored, |BucketTags(tags): &mut BucketTags| self.tags(&scope("bucket"), tags))?
             }
             ItemKind::AccessKey => edit(&stored, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?,
-            ItemKind::Lifecycle | ItemKind::ObjectAcls | ItemKind::ObjectTags | ItemKind::KeyDeletion => None,
+            ItemKind::Lifecycle
+            | ItemKind::ObjectAcls
+            | ItemKind::ObjectTags
+            | ItemKind::ObjectEncryption
+            | ItemKind::KeyDeletion => None,
         };
         Ok(changed.or(value))
     }
@@ -275,7 +280,9 @@ impl Filter {
         self.tags(scope, &mut queue.tags);
         self.redrive_allow_policy(scope, &mut queue.attributes);
         self.policy_attribute(scope, &mut queue.attributes);
-        queue.dead_letters.take_if(|target| !self.is_current(scope, format!("dead letters {}", target.queue)));
+        if queue.dead_letters.take_if(|to| !self.is_current(scope, format!("dead letters {}", to.queue))).is_some() {
+            queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
+        }
 
         // A shorter period from the past would delete messages that the tenant expects to find.
         let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));

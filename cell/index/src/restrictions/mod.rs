@@ -49,6 +49,12 @@ pub struct StoredRestriction {
     pub applied: Timestamp,
 }
 
+impl StoredRestriction {
+    pub fn is_change_of_versioning(&self) -> bool {
+        attributes::key(&self.subject, attributes::VERSIONING).is_some()
+    }
+}
+
 /// A row of an account's configuration, identified in the same way in every cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
@@ -79,6 +85,8 @@ pub enum ItemKind {
     KeyDeletion,
     /// An alias of a KMS key.
     Alias,
+    /// A bucket or some of its objects may have lost their KMS key. This kind has no row, and is only reported.
+    ObjectEncryption,
 }
 
 impl Item {

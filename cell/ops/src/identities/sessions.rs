@@ -61,9 +61,12 @@ pub struct Session {
     /// The [`WebIdentity::person`] who began this session or its chain of roles. Older builds ignore it.
     #[serde(skip)]
     pub person: Option<String>,
-    /// The session that has created this share link. Encoded last, after `person`.
+    /// The session that has created this share link. Encoded after `person`.
     #[serde(skip)]
     pub(super) parent: Option<AccessKeyId>,
+    /// The access key that has assumed the role. Encoded last.
+    #[serde(skip)]
+    pub(super) source_key: Option<AccessKeyId>,
 }
 
 /// Whose rights the session has.
@@ -111,6 +114,7 @@ impl Session {
             purpose,
             person: None,
             parent: None,
+            source_key: None,
         }
     }
 
@@ -132,8 +136,9 @@ impl Session {
         let (tags, rest) = take_if(*format >= FORMAT_WITH_TAGS, rest)?;
         let (purpose, rest) = take_if(*format >= FORMAT_WITH_PURPOSE, rest)?;
         let (person, rest) = take_if(!rest.is_empty(), rest)?;
-        let (parent, _) = take_if(purpose != Purpose::General && !rest.is_empty(), rest)?;
-        Some(Self { policy, web, issued, tags, purpose, person, parent, ..session })
+        let (parent, rest) = take_if(!rest.is_empty(), rest)?;
+        let (source_key, _) = take_if(!rest.is_empty(), rest)?;
+        Some(Self { policy, web, issued, tags, purpose, person, parent, source_key, ..session })
     }
 
     /// When the token was issued. For a token of an older build this is the earliest possible time, so that revoking older sessions covers it.
@@ -148,10 +153,12 @@ impl Session {
     /// Whether the session was revoked, or its role was deleted since, even if the role has been brought back.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
-        if let Holder::Role { id, .. } = &self.holder
-            && entry(Subject::RoleSessions(id.clone()))?.is_some_and(|entry| self.issued() <= entry.imposed)
-        {
-            return Ok(true);
+        if let Holder::Role { id, .. } = &self.holder {
+            for issuer in self.source_key.iter().map(AccessKeyId::as_str).chain([id.as_str()]) {
+                if entry(Subject::RoleSessions(issuer.into()))?.is_some_and(|entry| self.issued() <= entry.imposed) {
+                    return Ok(true);
+                }
+            }
         }
         if let Some(parent) = &self.parent
             && entry(Subject::Links(parent.clone()))?.is_some()
@@ -172,14 +179,20 @@ impl Session {
             more if self.tags != SessionTags::default() => {
                 postcard::to_extend(&(more, self.issued, &self.tags), begun(FORMAT_WITH_TAGS)).expect(known)
             }
-            more if self.issued.is_some() || self.person.is_some() => {
+            more if self.issued.is_some()
+                || self.person.is_some()
+                || self.parent.is_some()
+                || self.source_key.is_some() =>
+            {
                 postcard::to_extend(&(more, self.issued), begun(FORMAT_WITH_WEB_IDENTITY)).expect(known)
             }
             (None, None) => begun(FORMAT),
             (Some(policy), None) => [begun(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
             more => postcard::to_extend(&more, begun(FORMAT_WITH_WEB_IDENTITY)).expect(known),
         };
-        if self.parent.is_some() {
+        if self.source_key.is_some() {
+            bytes = postcard::to_extend(&(&self.person, &self.parent, &self.source_key), bytes).expect(known);
+        } else if self.parent.is_some() {
             bytes = postcard::to_extend(&(&self.person, &self.parent), bytes).expect(known);
         } else if self.person.is_some() {
             bytes = postcard::to_extend(&self.person, bytes).expect(known);
@@ -290,6 +303,7 @@ impl Edit<'_> {
         role: &str,
         (session, person): (&str, Option<&str>),
         (policy, web, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
+        source_key: Option<&AccessKeyId>,
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
@@ -306,6 +320,7 @@ impl Edit<'_> {
             web: web.map(WebIdentity::of_session),
             tags: tags.clone(),
             person: person.filter(|_| self.format >= V14).map(str::to_owned),
+            source_key: source_key.filter(|_| self.format >= V15).cloned(),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
         };
         self.issue(session, cell_key)

@@ -83,7 +83,7 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
     let attributes = (form.get("Policy"), Some(web), &form.session);
-    let made = edit.assume_role(name, (session, Some(&web.person())), attributes, seconds, cell_key)?;
+    let made = edit.assume_role(name, (session, Some(&web.person())), attributes, None, seconds, cell_key)?;
     let (account, path, session) = (edit.account, role.path, session.to_owned());
     let signer = Identity::Session { account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {

@@ -12,7 +12,7 @@ use bulkhead_cell_ops::{
         attributes::SessionTags,
         provided::is_provided,
         purpose::{Purpose, SharedObject},
-        sessions::Session,
+        sessions::{Holder, Session},
     },
 };
 use bulkhead_model::AccessKeyId;
@@ -86,6 +86,14 @@ impl Form {
         let body = std::str::from_utf8(body).map_err(|_| Code::InvalidRequest)?;
         let fields = Query::parse(&format!("{}&{body}", uri.query().unwrap_or_default()));
         Ok(Self { fields, caller, key, session: SessionTags::default(), signing_session: None, requester: None })
+    }
+
+    /// The permanent access key that has signed the request, or that its session acts for.
+    pub fn source_key(&self) -> Option<&AccessKeyId> {
+        match self.signing_session.as_ref().map(|session| &session.holder) {
+            Some(Holder::Key(key) | Holder::Federated { key, .. }) => Some(key),
+            Some(Holder::Role { .. }) | None => self.key.as_ref(),
+        }
     }
 
     /// Refuses parameters that an action of `service` would ignore, and characters that no answer could have. A parameter without a value, such as an

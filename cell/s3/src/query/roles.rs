@@ -120,8 +120,8 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
         return Err(IdentityError::Invalid(message).into());
     }
     let person = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
-    let made =
-        edit.assume_role(name, (session, person), (form.get("Policy"), None, &form.session), seconds, cell_key)?;
+    let attributes = (form.get("Policy"), None, &form.session);
+    let made = edit.assume_role(name, (session, person), attributes, form.source_key(), seconds, cell_key)?;
     let (path, session) = (role.path, session.to_owned());
     let signer = Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {

@@ -13,8 +13,8 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
         warning(
             Kind::OperationStuck,
             &format!("paused rules of account {account}"),
-            "deletions, deliveries or withdrawn permissions came back from an earlier state",
-            "they have no effect until an operator has reviewed them",
+            "deletions, deliveries, withdrawn permissions or outdated encryption came back from an earlier state",
+            "the rules and permissions have no effect until an operator has reviewed them",
             format!("bulkhead account timers {account}"),
         )
     });

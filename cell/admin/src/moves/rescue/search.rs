@@ -10,9 +10,10 @@ use bulkhead_cell_index::{
     copy,
     feed::{self, FeedEntry, FeedPage, RowChange},
     format,
-    keys::{self, objects},
+    keys::{self, objects, tags::AccountTag},
     record::{BucketId, Etag, Object},
     residence::{self, Position},
+    restrictions::StoredRestriction,
     unsent::{self, Kept, Locks, Origin},
     version::VersionId,
     view::IndexView,
@@ -112,6 +113,10 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
             if places.len() + messages.numbers.len() >= UNSENT_PER_CALL {
                 break 'entries;
             }
+            // The new cell may have overwritten older versions, which this one has kept.
+            if changes_versioning(row)? {
+                return Ok((places, Some(Search::ALL)));
+            }
             places.extend(written(row)?.filter(|place| !entry.is_relocation && !is_displaced(entry, row, place)));
             messages.note(view, account, row)?;
             done += 1;
@@ -124,6 +129,13 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
         None => Search::Feed(position),
     };
     Ok((places, (!entries.is_empty()).then_some(next)))
+}
+
+fn changes_versioning(row: &RowChange) -> Result<bool, MoveError> {
+    let is_restriction =
+        row.family == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
+    let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
+    Ok(format::decode::<StoredRestriction>(value)?.is_change_of_versioning())
 }
 
 /// Whether the row only records that a version became noncurrent, which is not a new write.

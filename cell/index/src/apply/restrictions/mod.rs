@@ -1,7 +1,9 @@
 //! Makes the rows of an account comply with its restrictions.
 
 pub(super) mod objects;
+pub(super) mod protections;
 mod rows;
+mod sessions;
 mod tags;
 pub(super) mod track;
 
@@ -47,6 +49,9 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
             if is_serving || is_recovering && presence.is_withheld() {
                 merge(draft, account, &known)?;
+            }
+            if is_serving && !new.is_empty() {
+                sessions::revoke_undue(draft, account)?;
             }
         }
         RestrictCommand::Activate { activation, day_ms } => {
@@ -109,6 +114,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         _ => true,
     });
     restrict_credentials(draft, account, &new)?;
+    protections::restrict(draft, account, &new)?;
 
     let mut filter = filter_for(draft, account, &new)?;
     filter.is_late = true;

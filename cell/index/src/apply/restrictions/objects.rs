@@ -5,6 +5,7 @@ use crate::{
     apply::{draft::Draft, moves},
     bookkeeping::BucketState,
     copy,
+    encryption::{KeyKind, NamedKeyId},
     format::V15,
     keys,
     record::Object,
@@ -31,7 +32,10 @@ pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> +
 ///
 /// The present object does not tell, because it may have replaced the old one after such a change.
 pub fn possible_losses(old: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
-    (!old.acl.is_empty()).then_some(ItemKind::ObjectAcls).into_iter().chain([ItemKind::ObjectTags])
+    (!old.acl.is_empty())
+        .then_some(ItemKind::ObjectAcls)
+        .into_iter()
+        .chain([ItemKind::ObjectTags, ItemKind::ObjectEncryption])
 }
 
 /// Records that an object has lost these kinds of access.
@@ -46,7 +50,8 @@ pub fn track(
     kinds.into_iter().try_for_each(|kind| impose(draft, state, kind))
 }
 
-/// Overwriting an object is another way to make it private or, if its contents stay the same, to change its tags.
+/// Overwriting an object is another way to make it private or, if its contents stay the same, to change its tags or
+/// its KMS key.
 pub fn track_overwrite(
     draft: &mut Draft<'_>,
     state: &BucketState,
@@ -55,7 +60,17 @@ pub fn track_overwrite(
 ) -> Result<(), StoreError> {
     // The ETag of an encrypted object changes with every copy.
     let may_be_copy = old.len == new.len;
-    track(draft, state, differences(&old.marks, &new.marks).filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
+    let has_new_key = kms_key(new).is_some() && kms_key(new) != kms_key(old);
+
+    let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectEncryption));
+    track(draft, state, kinds.filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
+}
+
+fn kms_key(object: &Object) -> Option<NamedKeyId> {
+    match &object.encryption.as_ref()?.kind {
+        KeyKind::Named(named) => Some(named.key),
+        KeyKind::Account | KeyKind::Customer { .. } => None,
+    }
 }
 
 fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<(), StoreError> {
@@ -63,6 +78,8 @@ fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<
     let bucket = state.name.clone();
     let subject = if kind == ItemKind::ObjectAcls {
         Subject::ObjectAcls { bucket, epoch }
+    } else if kind == ItemKind::ObjectEncryption {
+        Subject::ObjectEncryption { bucket, epoch }
     } else {
         Subject::ObjectTags { bucket, epoch }
     };
@@ -107,6 +124,8 @@ fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) 
             items.push(Item::new(ItemKind::ObjectAcls, bucket));
         } else if let Subject::ObjectTags { bucket, .. } = subject {
             items.push(Item::new(ItemKind::ObjectTags, bucket));
+        } else if let Subject::ObjectEncryption { bucket, .. } = subject {
+            items.push(Item::new(ItemKind::ObjectEncryption, bucket));
         } else if *subject == Subject::Forgotten {
             for (bucket, _) in copy::buckets(draft.view(), account)? {
                 items.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags].map(|kind| Item::new(kind, &bucket)));

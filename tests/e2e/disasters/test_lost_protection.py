@@ -1,0 +1,125 @@
+"""A recovery loses the change with which a tenant had protected its data."""
+
+import pytest
+from support.disasters import back_up, fetch_restrictions, health
+from support.errors import DENIED
+from support.fleet import moment, one_cell, read, wait
+from support.identities import create_user
+from support.policies import allow, policy
+from support.sessions import assume, client, role, tenant
+from support.unsent import fail_over_unnoticed, fail_over_without, merge
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+def enable_versioning(account):
+    account.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
+
+
+def bring_back_first_cell(fleet):
+    fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+
+def test_unsent_versioning_and_default_retention_apply_to_the_first_write(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"original")
+    fleet.standby(account)
+
+    def protect():
+        enable_versioning(account)
+        for mode in ("COMPLIANCE", "GOVERNANCE"):
+            lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": mode, "Days": 1}}}
+            account.s3.put_object_lock_configuration(Bucket="data", ObjectLockConfiguration=lock)
+        fetch_restrictions(fleet, account)
+
+    fail_over_without(fleet, account, protect)
+    account.s3.put_object(Bucket="data", Key="k", Body=b"later")
+
+    assert read(account.s3, "data", "k", VersionId="null") == b"original"
+    assert account.s3.head_object(Bucket="data", Key="k")["ObjectLockMode"] == "GOVERNANCE"
+
+
+def test_version_that_unsent_versioning_would_have_kept_is_saved(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"original")
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: enable_versioning(account))
+    account.s3.put_object(Bucket="data", Key="k", Body=b"later")
+
+    bring_back_first_cell(fleet)
+
+    assert merge(fleet, account) == {}
+    versions = account.s3.list_object_versions(Bucket="data")["Versions"]
+    assert [read(account.s3, "data", "k", VersionId=one["VersionId"]) for one in versions] == [b"later", b"original"]
+
+
+def test_role_sessions_end_if_a_late_revocation_would_have_prevented_them(fleet):
+    account = tenant(fleet, "data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    users = {name: create_user(account, name) for name in ("untrusted", "keyless", "stayer")}
+    arns = {name: f"arn:aws:iam::{account.id}:user/{name}" for name in users}
+    narrowed, unchanged = (role(account, Principal={"AWS": list(arns.values())}) for _ in range(2))
+    fleet.standby(account)
+
+    def revoke():
+        trust = policy({"Effect": "Allow", "Action": "sts:*", "Principal": {"AWS": arns["stayer"]}})
+        account.iam.update_assume_role_policy(RoleName=narrowed.split("/")[1], PolicyDocument=trust)
+        account.iam.delete_access_key(UserName="keyless", AccessKeyId=users["keyless"].key["access_key_id"])
+
+    def readers():
+        return [name for name, s3 in sessions.items() if read(s3, "data", "k") == b"secret"]
+
+    fail_over_unnoticed(fleet, account, revoke)
+    roles = {"untrusted": narrowed, "keyless": unchanged, "stayer": unchanged}
+    sessions = {name: client(account, assume(users[name].client("sts"), arn)) for name, arn in roles.items()}
+    assert readers() == list(users)
+
+    bring_back_first_cell(fleet)
+
+    wait("the end of the sessions", lambda: readers() == ["stayer"])
+
+
+@pytest.mark.parametrize("recovery", ["rewind", "restore"])
+def test_object_that_comes_back_without_its_kms_key_is_reported(fleet, account, recovery):
+    user = create_user(account, "reader", policy(allow("s3:GetObject")))
+    key = account.client("kms").create_key()["KeyMetadata"]["Arn"]
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
+    back_up(fleet, account)
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    before = moment()
+    account.s3.copy_object(Bucket="data", Key="k", CopySource="data/k", ServerSideEncryption="aws:kms", SSEKMSKeyId=key)
+    assert read(user.s3, "data", "k") == DENIED
+
+    command = ("account", "rewind", "--at", before) if recovery == "rewind" else ("backup", "restore")
+    report = fleet.run(*command, account.id, "--bucket", "data", "--yes").output
+
+    assert "readable without the KMS key" in report
+    wait("the warning", lambda: "outdated encryption" in health(fleet))
+    fleet.run("account", "timers", account.id, "--confirm")
+    wait("its end", lambda: "outdated encryption" not in health(fleet))
+
+
+@pytest.mark.parametrize("size", [10, 100_000])
+def test_object_is_restored_once_the_lost_rotation_of_its_key_is_repeated(fleet, account, size):
+    kms = account.client("kms")
+    key = kms.create_key()["KeyMetadata"]["Arn"]
+    target = {"Bucket": "data", "Key": "k", "ServerSideEncryption": "aws:kms", "SSEKMSKeyId": key}
+    account.bucket("data")
+    account.s3.put_object(**target, Body=b"sent")
+    fleet.standby(account)
+
+    def rotate_and_write():
+        kms.rotate_key_on_demand(KeyId=key)
+        account.s3.put_object(**target, Body=bytes(size))
+        back_up(fleet, account)
+
+    fail_over_without(fleet, account, rotate_and_write)
+    restore = ("backup", "restore", account.id, "--bucket", "data", "--yes")
+    assert "lost in a recovery" in fleet.fails(*restore)
+
+    kms.rotate_key_on_demand(KeyId=key)
+    fleet.run(*restore)
+
+    assert read(account.s3, "data", "k") == bytes(size)
