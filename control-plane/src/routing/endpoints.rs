@@ -20,9 +20,10 @@ pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get 
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();
 pub const CHANGES: Endpoint<(), Changes> =
-    Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
-        .machines()
-        .query(&[("after", "the version that the caller already has")]);
+    Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.").machines().query(&[
+        ("after", "the version that the caller already has"),
+        ("partial", "`true` if the last response had `is_partial` set"),
+    ]);
 pub const DIGEST: Endpoint<(), TableDigest> =
     Endpoint::get("/v1/routing/digest", "Get the digest of the routing table and its latest changes.")
         .machines()

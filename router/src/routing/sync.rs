@@ -69,6 +69,8 @@ impl Sync {
             match step {
                 Ok(_) => failures = 0,
                 Err(error) => {
+                    // The next server may run a build that does not know this parameter.
+                    self.table.set_partial(false);
                     failures += 1;
                     metrics::counter!("bulkhead_router_table_sync_failures_total").increment(1);
                     tracing::warn!(%error, failures, version = self.table.load().version, "could not update the routing table");
@@ -93,7 +95,8 @@ impl Sync {
             self.table.replace(table)?;
             return Ok(true);
         }
-        let path = format!("/v1/routing/changes?after={}", self.table.load().version);
+        let partial = if self.table.is_partial() { "&partial=true" } else { "" };
+        let path = format!("/v1/routing/changes?after={}{partial}", self.table.load().version);
         let feed = self.control_plane.json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
         // Many held requests share one check.
         let earliest = *refetch_at - (limits::REFETCH_EVERY - limits::MOVED_REFETCH_AFTER);

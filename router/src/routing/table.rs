@@ -105,13 +105,17 @@ impl Table {
         self.is_partial.store(is_partial, Ordering::Release);
     }
 
+    pub fn is_partial(&self) -> bool {
+        self.is_partial.load(Ordering::Acquire)
+    }
+
     pub fn is_current(&self) -> bool {
         self.is_current.load(Ordering::Acquire)
     }
 
     /// Whether a key or bucket that is missing in the table does not exist.
     pub fn is_whole(&self) -> bool {
-        self.is_current() && !self.is_partial.load(Ordering::Acquire)
+        self.is_current() && !self.is_partial()
     }
 
     fn publish(&self, table: RoutingTable) {

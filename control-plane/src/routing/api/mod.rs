@@ -108,10 +108,19 @@ async fn digest(
     Ok(Json(publisher.digest(&cx.directory, after).await?))
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FeedQuery {
+    after: u64,
+    /// The last response to this router had `is_partial` set.
+    #[serde(default)]
+    partial: bool,
+}
+
 pub async fn changes(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
-    Params(After { after }): Params<After>,
+    Params(FeedQuery { after, partial }): Params<FeedQuery>,
 ) -> Reply<Changes> {
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
@@ -120,7 +129,7 @@ pub async fn changes(
     // A waiting router must neither delay the end of this process nor miss that of a hold. It gets no changes, and
     // asks again.
     let stopping = cx.env.tasks.stopping();
-    let was_on_hold = read::is_on_hold(&cx.directory.local_view())?;
+    let was_on_hold = partial || read::is_on_hold(&cx.directory.local_view())?;
     let changes = tokio::select! {
         biased;
         changes = publisher.changes_after(&cx.directory, after) => changes?,
