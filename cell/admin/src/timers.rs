@@ -76,8 +76,8 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     timers.paused_key_deletions =
         paused.iter().filter(|item| item.kind == ItemKind::KeyDeletion).map(describe).collect();
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
-    timers.outdated_encryption =
-        paused.iter().filter(|item| item.kind == ItemKind::ObjectEncryption).map(describe).collect();
+    timers.outdated_protection =
+        paused.iter().filter(|item| item.kind == ItemKind::ObjectProtection).map(describe).collect();
     timers.paused_object_access.sort();
     timers.paused_deliveries.sort();
     timers.withdrawn_access.sort();
@@ -96,6 +96,7 @@ fn describe(item: &Item) -> String {
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",
         ItemKind::ObjectTags => "tags of the objects in bucket",
         ItemKind::Notifications => "notifications of bucket",
+        ItemKind::Logging => "access logging of bucket",
         ItemKind::BucketTags => "tags of bucket",
         ItemKind::Policy => "policy",
         ItemKind::Group => "group",
@@ -104,7 +105,7 @@ fn describe(item: &Item) -> String {
         ItemKind::Provider => "identity provider",
         ItemKind::Queue => "queue",
         ItemKind::Topic => "topic",
-        ItemKind::BucketAccess | ItemKind::ObjectEncryption => "bucket",
+        ItemKind::BucketAccess | ItemKind::ObjectProtection => "bucket",
         ItemKind::Replication => "replication of bucket",
         ItemKind::Lifecycle => "lifecycle rules of bucket",
     };

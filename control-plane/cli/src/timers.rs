@@ -177,10 +177,10 @@ fn text(all: &[Listed], names: &Names) -> String {
              tags and legal holds, run `{confirm} --object-access`.\n"
         ));
     }
-    if let Some(table) = resources(all, names, |timers| &timers.outdated_encryption) {
+    if let Some(table) = resources(all, names, |timers| &timers.outdated_protection) {
         text.push_str(&format!(
-            "Objects in these buckets may be readable without the KMS key that the tenant had chosen last:\n{table}\
-             Have the tenant check their encryption and the bucket's default, then run `{confirm}`.\n"
+            "Objects in these buckets may lack their latest KMS key, retention or legal hold:\n{table}\
+             Have the tenant check those and the bucket's default encryption, then run `{confirm}`.\n"
         ));
     }
     if !keys.is_empty() {

@@ -81,8 +81,8 @@ pub enum Subject {
         cell: CellId,
         node: NodeId,
     },
-    /// The bucket or one of its objects got another KMS key, whose policy may admit fewer readers.
-    ObjectEncryption {
+    /// The bucket or one of its objects got another KMS key, or a version got a stronger lock.
+    ObjectProtection {
         bucket: String,
         epoch: Epoch,
     },
@@ -109,7 +109,7 @@ impl Subject {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
             Self::ExpelledNode { .. } => None,
-            Self::MisusedToken(_) | Self::ObjectEncryption { .. } => Some(ENTRY_BYTES),
+            Self::MisusedToken(_) | Self::ObjectProtection { .. } => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
                 Some(ENTRY_BYTES)
             }

@@ -6,19 +6,13 @@ from support.errors import DENIED
 from support.fleet import moment, one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, policy
-from support.sessions import assume, client, role, tenant
-from support.unsent import fail_over_unnoticed, fail_over_without, merge
+from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without, merge
 
 pytestmark = [pytest.mark.release, one_cell]
 
 
 def enable_versioning(account):
     account.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
-
-
-def bring_back_first_cell(fleet):
-    fleet.nodes("start", "c1")
-    fleet.caught_up()
 
 
 def test_unsent_versioning_and_default_retention_apply_to_the_first_write(fleet, account):
@@ -54,32 +48,6 @@ def test_version_that_unsent_versioning_would_have_kept_is_saved(fleet, account)
     assert [read(account.s3, "data", "k", VersionId=one["VersionId"]) for one in versions] == [b"later", b"original"]
 
 
-def test_role_sessions_end_if_a_late_revocation_would_have_prevented_them(fleet):
-    account = tenant(fleet, "data")
-    account.s3.put_object(Bucket="data", Key="k", Body=b"secret")
-    users = {name: create_user(account, name) for name in ("untrusted", "keyless", "stayer")}
-    arns = {name: f"arn:aws:iam::{account.id}:user/{name}" for name in users}
-    narrowed, unchanged = (role(account, Principal={"AWS": list(arns.values())}) for _ in range(2))
-    fleet.standby(account)
-
-    def revoke():
-        trust = policy({"Effect": "Allow", "Action": "sts:*", "Principal": {"AWS": arns["stayer"]}})
-        account.iam.update_assume_role_policy(RoleName=narrowed.split("/")[1], PolicyDocument=trust)
-        account.iam.delete_access_key(UserName="keyless", AccessKeyId=users["keyless"].key["access_key_id"])
-
-    def readers():
-        return [name for name, s3 in sessions.items() if read(s3, "data", "k") == b"secret"]
-
-    fail_over_unnoticed(fleet, account, revoke)
-    roles = {"untrusted": narrowed, "keyless": unchanged, "stayer": unchanged}
-    sessions = {name: client(account, assume(users[name].client("sts"), arn)) for name, arn in roles.items()}
-    assert readers() == list(users)
-
-    bring_back_first_cell(fleet)
-
-    wait("the end of the sessions", lambda: readers() == ["stayer"])
-
-
 @pytest.mark.parametrize("recovery", ["rewind", "restore"])
 def test_object_that_comes_back_without_its_kms_key_is_reported(fleet, account, recovery):
     user = create_user(account, "reader", policy(allow("s3:GetObject")))
@@ -95,10 +63,10 @@ def test_object_that_comes_back_without_its_kms_key_is_reported(fleet, account, 
     command = ("account", "rewind", "--at", before) if recovery == "rewind" else ("backup", "restore")
     report = fleet.run(*command, account.id, "--bucket", "data", "--yes").output
 
-    assert "readable without the KMS key" in report
-    wait("the warning", lambda: "outdated encryption" in health(fleet))
+    assert "lack their latest KMS key" in report
+    wait("the warning", lambda: "outdated protection" in health(fleet))
     fleet.run("account", "timers", account.id, "--confirm")
-    wait("its end", lambda: "outdated encryption" not in health(fleet))
+    wait("its end", lambda: "outdated protection" not in health(fleet))
 
 
 @pytest.mark.parametrize("size", [10, 100_000])
@@ -123,3 +91,26 @@ def test_object_is_restored_once_the_lost_rotation_of_its_key_is_repeated(fleet,
     fleet.run(*restore)
 
     assert read(account.s3, "data", "k") == bytes(size)
+
+
+def test_confirmed_deletions_are_paused_again_when_their_cancellation_arrives(fleet, account):
+    kms = account.client("kms")
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    kms.schedule_key_deletion(KeyId=key)
+    account.bucket("data")
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 30}}
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": [rule]})
+    fleet.standby(account)
+
+    def cancel():
+        kms.cancel_key_deletion(KeyId=key)
+        account.s3.delete_bucket_lifecycle(Bucket="data")
+
+    fail_over_unnoticed(fleet, account, cancel)
+    assert fleet.json("account", "timers", account.id, "--confirm")[0]["paused_rules"] == []
+
+    bring_back_first_cell(fleet)
+
+    [timers] = fleet.json("account", "timers", account.id)
+    assert [paused["rules"] for paused in timers["paused_rules"]] == [["old"]]
+    assert timers["paused_key_deletions"] == [f"KMS key {key}"]

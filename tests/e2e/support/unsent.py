@@ -35,6 +35,11 @@ def fail_over(fleet, account, cell):
     wait(f"{cell} to serve", account.s3.list_buckets)
 
 
+def bring_back_first_cell(fleet):
+    fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+
 def merge(fleet, account, *more):
     """Returns why each skipped version was skipped."""
     done = fleet.run("account", "unsent", account.id, "--merge", "--json", *more, check=False)

@@ -113,7 +113,11 @@ impl Moves {
     ) -> Result<Option<String>, MoveError> {
         let Some(encryption) = &object.encryption else { return Ok(None) };
         let Some(stored) = view.account_key(account)?.filter(|stored| stored.id == encryption.account_key) else {
-            return Ok(Some("it was encrypted with a key that the account no longer has".into()));
+            return Ok(Some(
+                "it was encrypted with a key that the account no longer has; restore the whole account in another \
+                 fleet, or extract the object with `read-backup`"
+                    .into(),
+            ));
         };
         let KeyKind::Named(named) = &encryption.kind else { return Ok(None) };
         let (id, account_key) = (named.key, self.cell.keyring.open(account, &stored).await?);

@@ -94,11 +94,12 @@ fn restored(
     if written >= Some(began) {
         return Ok(());
     }
-    let kinds = [ItemKind::ObjectTags, ItemKind::ObjectEncryption];
+    restrictions::objects::inherit_from_earlier_bucket(draft, &state.name, object.modified)?;
+    let kinds = [ItemKind::ObjectTags, ItemKind::ObjectProtection];
     restrictions::objects::restrict_revived(draft, state.owner, &state.name, &kinds, object.modified)?;
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
-        writer.put(at.key, &Condition::default(), object, content).map(drop)
+        writer.keeping_history(at.key, |writer| writer.put(at.key, &Condition::default(), object, content)).map(drop)
     })
 }
 

@@ -263,7 +263,15 @@ impl Rewinder<'_, '_> {
         let lock = then.mode.object_lock.map(|lock| BucketChange::ObjectLock { default: lock.default });
         let changes = versioning.into_iter().chain(lock).collect();
         bucket_rows::create(self.draft, name.into(), self.account, claim, then.location, changes)?;
-        Ok(self.draft.get(&buckets::by_name(name))?.ok_or(Refusal::NoSuchBucket)?.id)
+        let id = self.draft.get(&buckets::by_name(name))?.ok_or(Refusal::NoSuchBucket)?.id;
+
+        // Restrictions apply to the rows that a rewind writes, and the bucket may have had neither of these.
+        if self.draft.cell_format >= format::V15 {
+            for kind in [BucketTag::Access, BucketTag::Tags] {
+                self.setting(id, name, kind, None)?;
+            }
+        }
+        Ok(id)
     }
 
     fn setting(&mut self, id: BucketId, name: &str, kind: BucketTag, value: Option<Bytes>) -> Decision<()> {
@@ -271,7 +279,7 @@ impl Rewinder<'_, '_> {
         let change = match (kind, value) {
             (BucketTag::ByName, None) => return Ok(()),
             (BucketTag::ByName, Some(bucket)) => {
-                let kinds = [ItemKind::ObjectEncryption];
+                let kinds = [ItemKind::ObjectProtection];
                 restrictions::objects::restrict_revived(self.draft, self.account, name, &kinds, self.rewind.target.at)?;
 
                 let then = format::decode::<Bucket>(&bucket)?.encryption;
@@ -326,6 +334,9 @@ impl Rewinder<'_, '_> {
                 changes.push((key, then));
             }
         }
+        if !revived.is_empty() {
+            restrictions::objects::inherit_from_earlier_bucket(self.draft, name, self.rewind.target.at)?;
+        }
         restrictions::objects::restrict_revived(self.draft, account, name, &revived, self.rewind.target.at)?;
 
         let replicate = if self.rewind.is_guarded { Replicate::ByRules } else { Replicate::Never };
@@ -334,10 +345,12 @@ impl Rewinder<'_, '_> {
             for (key, then) in changes {
                 if let Some(then) = then {
                     let object = Object { marks: Marks { retention: None, legal_hold: false, ..then.marks }, ..then };
-                    writer.put(key, &Condition::default(), object, Content::Recorded)?;
+                    writer.keeping_history(key, |writer| {
+                        writer.put(key, &Condition::default(), object, Content::Recorded)
+                    })?;
                     counts.restored += 1;
                 } else {
-                    writer.delete(key, replicate, |_| Ok(()))?;
+                    writer.keeping_history(key, |writer| writer.delete(key, replicate, |_| Ok(())))?;
                     counts.deleted += 1;
                 }
             }

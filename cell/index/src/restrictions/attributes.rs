@@ -15,6 +15,7 @@ pub const OF_RESOURCE: &str = ":tags";
 pub const LATEST_VALUE: &str = ":latest";
 pub const SESSION_DURATION: &str = ":duration";
 pub const VERSIONING: &str = " versioning:latest";
+pub const LIFECYCLE: &str = " lifecycle:latest";
 pub const OBJECT_LOCK: &str = " lock:latest";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {

@@ -13,9 +13,13 @@ use crate::{
     history::Rows,
     identity::{Identity, IdentityKind, IdentityProvider, ManagedPolicy, NamedPolicy, UserKey},
     keys,
+    logging::Logging,
     named_key::{Alias, KeyState, NamedKey},
     notification::Notifications,
-    queue::{Queue, blocked, topic::Topic},
+    queue::{
+        Queue, blocked,
+        topic::{Subscription, Topic},
+    },
     replication::Replication,
     version::{BucketTags, Tags},
 };
@@ -95,27 +99,23 @@ impl Filter {
             ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
                 provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
             })?,
-            ItemKind::Alias => {
-                let Alias { name, key, .. } = format::decode(&stored)?;
-                let scope = format!("key {key}{OF_RESOURCE}");
-                let what = format!("{ALIAS}{name}");
-                self.seen.insert(Subject::Denial { scope: scope.clone(), what: what.clone() });
-                let is_current = self.is_current(&scope, what);
-                return Ok(value.filter(|_| is_current));
+            ItemKind::Alias => return self.alias(rows, account, stored),
+            ItemKind::Logging => {
+                let Logging { target, prefix, .. } = format::decode(&stored)?;
+                return Ok(value.filter(|_| self.is_current(&scope("bucket"), format!("logs {target}/{prefix}"))));
             }
             ItemKind::KmsKey => {
                 let lacks_alias = self.lacks_alias(rows, account, &format::decode(&stored)?)?;
                 edit(&stored, |key| self.kms_key(key, lacks_alias))?
             }
             ItemKind::Queue if item.is_webhook() => {
-                return Ok(value.filter(|_| self.is_current(&scope("queue"), "delivery".into())));
+                if !self.is_current(&scope("queue"), "delivery".into()) {
+                    return Ok(None);
+                }
+                edit(&stored, |queue| self.dead_letters(&scope("queue"), queue))?
             }
             ItemKind::Queue => edit(&stored, |queue| self.queue(&scope("queue"), queue))?,
-            ItemKind::Topic => edit(&stored, |topic: &mut Topic| {
-                self.tags(&scope("topic"), &mut topic.tags);
-                self.policy_attribute(&scope("topic"), &mut topic.attributes);
-                topic.subscriptions.retain(|one| self.keeps(&scope("topic"), format!("subscription {}", one.id)));
-            })?,
+            ItemKind::Topic => edit(&stored, |topic| self.topic(&scope("topic"), topic))?,
             ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
             ItemKind::Replication => edit(&stored, |replication| self.replication(&scope("bucket"), replication))?,
             ItemKind::Notifications => edit(&stored, |Notifications(rules): &mut Notifications| {
@@ -130,7 +130,7 @@ impl Filter {
             ItemKind::Lifecycle
             | ItemKind::ObjectAcls
             | ItemKind::ObjectTags
-            | ItemKind::ObjectEncryption
+            | ItemKind::ObjectProtection
             | ItemKind::KeyDeletion => None,
         };
         Ok(changed.or(value))
@@ -203,6 +203,26 @@ impl Filter {
 
         (kind != ItemKind::Group && !lost_attributes.is_empty())
             .then(|| DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string()))
+    }
+
+    /// An alias that was moved follows to its new key, or is left out if the account lacks that key.
+    fn alias(&mut self, rows: &impl Rows, account: AccountId, stored: Bytes) -> Result<Option<Bytes>, StoreError> {
+        let alias: Alias = format::decode(&stored)?;
+        let scope = format!("key {}{OF_RESOURCE}", alias.key);
+        let what = format!("{ALIAS}{}", alias.name);
+        self.seen.insert(Subject::Denial { scope: scope.clone(), what: what.clone() });
+        if !self.is_current(&scope, what) {
+            return Ok(None);
+        }
+
+        let is_current = self.is_current(&alias.name, alias.key.to_string());
+        let latest = self.latest(&alias.name, Some(alias.key.to_string()));
+        Ok(match latest.and_then(|key| key.parse().ok()) {
+            Some(key) if rows.row(&keys::named_keys::key(account, key))?.is_some() => {
+                Some(format::encode(&Alias { key, ..alias }).into())
+            }
+            Some(_) | None => is_current.then_some(stored),
+        })
     }
 
     /// Whether the key has since been given an alias, which a `Deny` statement may test.
@@ -280,14 +300,30 @@ impl Filter {
         self.tags(scope, &mut queue.tags);
         self.redrive_allow_policy(scope, &mut queue.attributes);
         self.policy_attribute(scope, &mut queue.attributes);
-        if queue.dead_letters.take_if(|to| !self.is_current(scope, format!("dead letters {}", to.queue))).is_some() {
-            queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
-        }
+        self.dead_letters(scope, queue);
 
         // A shorter period from the past would delete messages that the tenant expects to find.
         let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
         if let Some(seconds) = latest.and_then(|seconds| seconds.parse().ok()) {
             queue.retention_seconds = queue.retention_seconds.max(seconds);
+        }
+    }
+
+    fn dead_letters(&mut self, scope: &str, queue: &mut Queue) {
+        if queue.dead_letters.take_if(|to| !self.is_current(scope, format!("dead letters {}", to.queue))).is_some() {
+            queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
+        }
+    }
+
+    fn topic(&mut self, scope: &str, topic: &mut Topic) {
+        self.tags(scope, &mut topic.tags);
+        self.policy_attribute(scope, &mut topic.attributes);
+        topic.subscriptions.retain(|one| self.keeps(scope, format!("subscription {}", one.id)));
+
+        for Subscription { id, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
+            if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {id} {to}"))).is_some() {
+                attributes.retain(|(name, _)| name != REDRIVE_POLICY);
+            }
         }
     }
 
@@ -391,6 +427,10 @@ impl Filter {
 /// Records that a key is pending deletion or has been destroyed.
 pub fn key_deletion(key: &NamedKey) -> Subject {
     Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
+}
+
+pub fn is_key_deletion(subject: &Subject) -> bool {
+    matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
 }
 
 /// The `Deny` statements in the inline and attached policies of an identity and its groups.

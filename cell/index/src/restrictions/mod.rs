@@ -23,6 +23,11 @@ use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+/// In `Subject::RoleSessions`, all sessions that were obtained with the token of an identity provider.
+pub const WEB_SESSIONS: &str = "identity providers";
+/// Likewise, those that were obtained with the session of another role.
+pub const CHAINED_SESSIONS: &str = "roles";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestrictCommand {
     /// Applies the directory's restrictions, unless the account is a copy or is being moved.
@@ -85,8 +90,9 @@ pub enum ItemKind {
     KeyDeletion,
     /// An alias of a KMS key.
     Alias,
-    /// A bucket or some of its objects may have lost their KMS key. This kind has no row, and is only reported.
-    ObjectEncryption,
+    /// A bucket or some of its objects may have lost a KMS key or a lock. This kind has no row, and is only reported.
+    ObjectProtection,
+    Logging,
 }
 
 impl Item {

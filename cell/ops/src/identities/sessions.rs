@@ -154,7 +154,7 @@ impl Session {
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
         if let Holder::Role { id, .. } = &self.holder {
-            for issuer in self.source_key.iter().map(AccessKeyId::as_str).chain([id.as_str()]) {
+            for issuer in [id, self.source()] {
                 if entry(Subject::RoleSessions(issuer.into()))?.is_some_and(|entry| self.issued() <= entry.imposed) {
                     return Ok(true);
                 }
@@ -166,6 +166,15 @@ impl Session {
             return Ok(true);
         }
         Ok(entry(Subject::Session(self.key.clone()))?.is_some())
+    }
+
+    /// The credentials that have assumed the session's role.
+    fn source(&self) -> &str {
+        match (&self.source_key, &self.web) {
+            (Some(key), _) => key.as_str(),
+            (None, Some(_)) => restrictions::WEB_SESSIONS,
+            (None, None) => restrictions::CHAINED_SESSIONS,
+        }
     }
 
     fn seal(&self, cell_key: &CellKey, rng: &Rng) -> String {

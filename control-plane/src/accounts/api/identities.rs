@@ -3,6 +3,7 @@
 //! Users and policies are stored in the account's cell. The cell applies the rules of the IAM API, and this module forwards its errors.
 
 use crate::{
+    accounts::plan::restrictions,
     cell_client::CellError,
     context::Context,
     directory::{
@@ -107,6 +108,15 @@ async fn change(cx: &Context, account: &str, change: UserChange) -> Result<Users
         target = format!("key {} of {target}", key.access_key_id);
     }
     audit(cx, what, target).await;
+
+    if matches!(changed, UsersChanged::Deleted) {
+        restrictions::synchronize(&cx.directory, &cx.cells, account, &cell).await.map_err(|error| {
+            Failure::failed(format!(
+                "the deletion is in effect, but only cell {cell} has recorded it so far: {error}; repeat it if the \
+                 account has to fail over"
+            ))
+        })?;
+    }
     Ok(changed)
 }
 

@@ -13,7 +13,7 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
         warning(
             Kind::OperationStuck,
             &format!("paused rules of account {account}"),
-            "deletions, deliveries, withdrawn permissions or outdated encryption came back from an earlier state",
+            "deletions, deliveries, withdrawn permissions or outdated protection came back from an earlier state",
             "the rules and permissions have no effect until an operator has reviewed them",
             format!("bulkhead account timers {account}"),
         )

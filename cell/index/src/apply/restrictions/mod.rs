@@ -115,6 +115,10 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     });
     restrict_credentials(draft, account, &new)?;
     protections::restrict(draft, account, &new)?;
+    // An operator may have confirmed a deletion before its cancellation arrived.
+    if new.entries().any(|(subject, entry)| entry.is_lifted && grants::is_key_deletion(subject)) {
+        timers::pause_key_deletions(draft, account)?;
+    }
 
     let mut filter = filter_for(draft, account, &new)?;
     filter.is_late = true;

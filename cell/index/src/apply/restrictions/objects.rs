@@ -1,6 +1,6 @@
 //! Pauses the access that the ACLs and tags of objects grant, if some of them may have come back after a change.
 
-use super::update;
+use super::{inherit_denials, update};
 use crate::{
     apply::{draft::Draft, moves},
     bookkeeping::BucketState,
@@ -35,7 +35,7 @@ pub fn possible_losses(old: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
     (!old.acl.is_empty())
         .then_some(ItemKind::ObjectAcls)
         .into_iter()
-        .chain([ItemKind::ObjectTags, ItemKind::ObjectEncryption])
+        .chain([ItemKind::ObjectTags, ItemKind::ObjectProtection])
 }
 
 /// Records that an object has lost these kinds of access.
@@ -62,7 +62,7 @@ pub fn track_overwrite(
     let may_be_copy = old.len == new.len;
     let has_new_key = kms_key(new).is_some() && kms_key(new) != kms_key(old);
 
-    let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectEncryption));
+    let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectProtection));
     track(draft, state, kinds.filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
 }
 
@@ -78,8 +78,8 @@ fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<
     let bucket = state.name.clone();
     let subject = if kind == ItemKind::ObjectAcls {
         Subject::ObjectAcls { bucket, epoch }
-    } else if kind == ItemKind::ObjectEncryption {
-        Subject::ObjectEncryption { bucket, epoch }
+    } else if kind == ItemKind::ObjectProtection {
+        Subject::ObjectProtection { bucket, epoch }
     } else {
         Subject::ObjectTags { bucket, epoch }
     };
@@ -112,6 +112,17 @@ pub fn restrict_revived(
     pause(draft, account, items)
 }
 
+/// Objects from the time `written` come back. If they belonged to an earlier bucket of this name, its policy may have
+/// protected them.
+pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: Timestamp) -> Result<(), StoreError> {
+    match draft.get(&keys::buckets::by_name(name))? {
+        Some(bucket) if bucket.created >= written => {
+            inherit_denials(draft, bucket.owner, Item::new(ItemKind::BucketAccess, name))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Applies restrictions that the account's objects do not reflect.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
     pause(draft, account, affected(draft, account, new)?)
@@ -124,8 +135,8 @@ fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) 
             items.push(Item::new(ItemKind::ObjectAcls, bucket));
         } else if let Subject::ObjectTags { bucket, .. } = subject {
             items.push(Item::new(ItemKind::ObjectTags, bucket));
-        } else if let Subject::ObjectEncryption { bucket, .. } = subject {
-            items.push(Item::new(ItemKind::ObjectEncryption, bucket));
+        } else if let Subject::ObjectProtection { bucket, .. } = subject {
+            items.push(Item::new(ItemKind::ObjectProtection, bucket));
         } else if *subject == Subject::Forgotten {
             for (bucket, _) in copy::buckets(draft.view(), account)? {
                 items.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags].map(|kind| Item::new(kind, &bucket)));

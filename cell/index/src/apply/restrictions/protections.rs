@@ -1,9 +1,9 @@
-//! Keeps a bucket's versioning and object lock through a recovery. Without them, later writes would destroy versions
-//! that the tenant expects to be kept.
+//! Keeps a bucket's versioning and object lock through a recovery, and pauses lifecycle rules that were changed. The
+//! earlier settings would destroy versions that the tenant expects to be kept.
 
 use super::{objects, update};
 use crate::{
-    apply::{Decision, buckets, draft::Draft, usage},
+    apply::{Decision, buckets, draft::Draft, timers, usage},
     command::{BucketChange, Refusal},
     copy,
     format::V15,
@@ -11,7 +11,7 @@ use crate::{
     record::{Bucket, BucketId},
     restrictions::{
         self, ItemKind,
-        attributes::{self, OBJECT_LOCK, VERSIONING},
+        attributes::{self, LIFECYCLE, OBJECT_LOCK, VERSIONING},
         withdrawals::Withdrawals,
     },
     version::{ObjectLock, Versioning},
@@ -27,12 +27,19 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     let state = usage::bucket(draft, id)?;
     let row = keys::buckets::by_name(&state.name);
     let before = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
+    let old_rules = draft.get(&keys::buckets::lifecycle(id))?.map(|lifecycle| lifecycle.rules).unwrap_or_default();
+    let removes_rule =
+        matches!(&change, BucketChange::Lifecycle { rules, .. } if old_rules.iter().any(|old| !rules.contains(old)));
+
     let done = buckets::change(draft, id, change)?;
     let after = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
     if draft.cell_format < V15 || state.owner.is_reserved() {
         return Ok(done);
     }
 
+    if removes_rule {
+        record(draft, state.owner, scope(&state.name, &after, LIFECYCLE), &())?;
+    }
     if after.mode.versioning != before.mode.versioning {
         record(draft, state.owner, scope(&state.name, &after, VERSIONING), &after.mode.versioning)?;
     }
@@ -40,7 +47,7 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
         record(draft, state.owner, scope(&state.name, &after, OBJECT_LOCK), &after.mode.object_lock)?;
     }
     if after.encryption.has_default_key() && after.encryption.default.key != before.encryption.default.key {
-        objects::track(draft, &state, [ItemKind::ObjectEncryption])?;
+        objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     Ok(done)
 }
@@ -57,6 +64,9 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
         let versioning: Option<Versioning> = latest(&changes, &scope(&name, &bucket, VERSIONING));
         let lock: Option<ObjectLock> = latest(&changes, &scope(&name, &bucket, OBJECT_LOCK));
 
+        if changes.denials(&scope(&name, &bucket, LIFECYCLE)).next().is_some() {
+            timers::pause_rules_of(draft, bucket.id)?;
+        }
         if versioning == Some(Versioning::Enabled) || lock.is_some() {
             buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
         }

@@ -25,7 +25,8 @@ const OF_ACCOUNT: [(AccountTag, ItemKind); 9] = [
     (AccountTag::Queue, ItemKind::Queue),
     (AccountTag::Topic, ItemKind::Topic),
 ];
-const OF_BUCKET: [(BucketTag, ItemKind); 5] = [
+const OF_BUCKET: [(BucketTag, ItemKind); 6] = [
+    (BucketTag::Logging, ItemKind::Logging),
     (BucketTag::Tags, ItemKind::BucketTags),
     (BucketTag::Notifications, ItemKind::Notifications),
     (BucketTag::Access, ItemKind::BucketAccess),

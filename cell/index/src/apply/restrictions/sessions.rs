@@ -3,54 +3,83 @@
 use super::{rows::ItemRow, update};
 use crate::{
     apply::draft::Draft,
-    copy, format,
+    copy,
+    format::{self, Record},
     identity::{Identity, IdentityKind},
-    keys,
-    restrictions::ItemKind,
+    keys::{Row, identities, restrictions::unreported},
+    restrictions::{CHAINED_SESSIONS, ItemKind, WEB_SESSIONS},
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
 
 /// Call this after the command has applied restrictions to an account that was already in service.
 pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
-    let issuers = [restricted_roles(draft)?, restricted_keys(draft, account)?].concat();
+    let mut issuers = restricted_roles_and_providers(draft)?;
+    issuers.extend(restricted_keys(draft, account)?);
     if issuers.is_empty() {
         return Ok(());
     }
 
+    // A token does not record the whole chain of roles that led to it.
+    issuers.insert(CHAINED_SESSIONS.into());
+
     let now = draft.time();
-    draft.put(keys::restrictions::unreported(account), &());
+    draft.put(unreported(account), &());
     update(draft, account, |record| issuers.into_iter().for_each(|id| record.impose(Subject::RoleSessions(id), now)))
 }
 
-/// The ids of the roles whose trust policies the command has changed.
-fn restricted_roles(draft: &Draft<'_>) -> Result<Vec<String>, StoreError> {
-    let mut ids = Vec::new();
+fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {
+    let mut issuers = BTreeSet::new();
     for ((family, key), value) in draft.writes() {
-        if ItemRow::at(draft, *family, key)?.is_some_and(|row| row.item.kind == ItemKind::Role)
+        let Some(ItemRow { item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
+        if item.kind == ItemKind::Provider {
+            issuers.insert(WEB_SESSIONS.into());
+        } else if matches!(item.kind, ItemKind::Role | ItemKind::Policy) {
+            issuers.insert(CHAINED_SESSIONS.into());
+        }
+
+        if item.kind == ItemKind::Role
             && let Some((before, after)) = draft.stored(*family, key)?.zip(value.as_deref())
         {
             let before: Identity = format::decode(&before)?;
             let after: Identity = format::decode(after)?;
-            if before.role.map(|role| role.trust) != after.role.map(|role| role.trust) {
-                ids.push(after.id);
+            if before.role != after.role {
+                issuers.insert(after.id);
             }
+        }
+    }
+    Ok(issuers)
+}
+
+/// The ids of the access keys that the command has revoked, or whose users it has restricted.
+fn restricted_keys(draft: &Draft<'_>, account: AccountId) -> Result<Vec<String>, StoreError> {
+    let mut ids = Vec::new();
+    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
+        let row = identities::user_key(&id);
+        let Some(key) = row.get(draft.view())? else { continue };
+        if is_changed(draft, &row)? || is_restricted(draft, account, IdentityKind::User, &key.user)? {
+            ids.push(id.to_string());
         }
     }
     Ok(ids)
 }
 
-/// The ids of the access keys that the command has revoked, or whose users it has changed.
-fn restricted_keys(draft: &Draft<'_>, account: AccountId) -> Result<Vec<String>, StoreError> {
-    let mut ids = Vec::new();
-    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-        let key_row = keys::identities::user_key(&id);
-        let Some(key) = key_row.get(draft.view())? else { continue };
-        let user_row = keys::identities::identity(account, IdentityKind::User, &key.user);
+/// Whether the command has changed an identity, or one of its groups or managed policies.
+fn is_restricted(draft: &Draft<'_>, account: AccountId, kind: IdentityKind, name: &str) -> Result<bool, StoreError> {
+    let row = identities::identity(account, kind, name);
+    let Some(identity) = row.get(draft.view())? else { return Ok(false) };
 
-        if draft.get(&key_row)? != Some(key) || draft.get(&user_row)? != user_row.get(draft.view())? {
-            ids.push(id.to_string());
-        }
+    let mut found = is_changed(draft, &row)?;
+    for policy in &identity.attached {
+        found |= is_changed(draft, &identities::policy(account, policy))?;
     }
-    Ok(ids)
+    for group in &identity.groups {
+        found |= is_restricted(draft, account, IdentityKind::Group, group)?;
+    }
+    Ok(found)
+}
+
+fn is_changed<T: Record>(draft: &Draft<'_>, row: &Row<T>) -> Result<bool, StoreError> {
+    Ok(draft.now(row.family, &row.key)? != draft.stored(row.family, &row.key)?)
 }

@@ -11,6 +11,7 @@ use crate::{
     record::Object,
     replication::{Selected, Status},
     restrictions::ItemKind,
+    unsent::Locks,
     version::{Marks, VersionName},
 };
 use bulkhead_model::Timestamp;
@@ -73,6 +74,9 @@ pub(in crate::apply) fn change_marks(
         // If a recovery lost this hold, replicating the version's tags would remove the replica's hold as well.
         let is_newly_held = object.marks.legal_hold && !before.legal_hold;
         restrictions::objects::track(draft, &state, is_newly_held.then_some(ItemKind::ObjectTags))?;
+    }
+    if !Locks::of(&before, draft.time()).covers(Locks::of(&object.marks, draft.time())) {
+        restrictions::objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     store(draft, (at, &state), row, &object, &before)?;
     Ok(versioned(state.mode.versioning, &object, Done::Ok))

@@ -21,6 +21,8 @@ use super::{
 use crate::{
     bookkeeping::BucketState,
     command::{Condition, Deleted, Done, Refusal},
+    format::V15,
+    history::{self, Found},
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
@@ -127,6 +129,22 @@ impl Writer<'_, '_> {
         self.admit(at, &object, content)?;
         self.draft.put(row, &object);
         Ok(object)
+    }
+
+    /// Runs a write of a rewind or restore. With suspended versioning, it would replace a noncurrent `null` version,
+    /// and gets a version id instead.
+    pub fn keeping_history<T>(&mut self, key: &str, write: impl FnOnce(&mut Self) -> Decision<T>) -> Decision<T> {
+        let versioning = self.state.mode.versioning;
+        if versioning == Versioning::Suspended
+            && self.draft.cell_format >= V15
+            && let Some(Found::Old(_)) = history::find(self.draft, self.bucket, key, VersionName::Null)?
+        {
+            self.state.mode.versioning = Versioning::Enabled;
+        }
+
+        let result = write(self);
+        self.state.mode.versioning = versioning;
+        result
     }
 
     /// Adds a version of another bucket. It keeps its id and date, which decide its place in the key's history.

@@ -13,7 +13,6 @@ use crate::{
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
     replication::Selected,
-    restrictions::{Item, ItemKind},
     unsent::{self, Kept, Locks, Origin},
     version::{BucketMode, ObjectLock, Version, Versioning},
 };
@@ -77,10 +76,7 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     // Another account may have the name by now.
     let own = draft.get(&keys::buckets::by_name(&bucket))?.filter(|own| own.owner == state.owner);
     let own = own.ok_or(Refusal::NoSuchBucket)?;
-    // The version was written to an earlier bucket, whose policy may have protected it.
-    if own.created >= origin.modified {
-        restrictions::inherit_denials(draft, state.owner, Item::new(ItemKind::BucketAccess, &bucket))?;
-    }
+    restrictions::objects::inherit_from_earlier_bucket(draft, &bucket, origin.modified)?;
 
     let at = At { bucket: own.id, key: &key };
     let (name, is_last) = (state.name.clone(), state.usage.objects == 1);

@@ -92,9 +92,9 @@ pub struct Timers {
     /// The ACLs and tags of objects that may be outdated, and therefore grant no access.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paused_object_access: Vec<String>,
-    /// The buckets in which a change of the default KMS key, or of an object's key, may have been undone.
+    /// The buckets in which a change of the default KMS key, or of an object's key or lock, may have been undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub outdated_encryption: Vec<String>,
+    pub outdated_protection: Vec<String>,
 }
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
