@@ -71,13 +71,13 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
 
     let paused = restrictions::paused(view.reader(), account)?;
     let withdrawn = restrictions::withdrawn(view.reader(), account)?;
+    let of_kind = |kind| paused.iter().filter(|item| item.kind == kind).map(describe).collect();
+    timers.late_revocations = of_kind(ItemKind::LateRevocation);
     timers.paused_deliveries = paused.iter().filter(|item| item.is_delivery()).map(describe).collect();
     timers.withdrawn_access = withdrawn.iter().map(|withdrawn| describe(&withdrawn.item)).collect();
-    timers.paused_key_deletions =
-        paused.iter().filter(|item| item.kind == ItemKind::KeyDeletion).map(describe).collect();
+    timers.paused_key_deletions = of_kind(ItemKind::KeyDeletion);
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
-    timers.outdated_protection =
-        paused.iter().filter(|item| item.kind == ItemKind::ObjectProtection).map(describe).collect();
+    timers.outdated_protection = of_kind(ItemKind::ObjectProtection);
     timers.paused_object_access.sort();
     timers.paused_deliveries.sort();
     timers.withdrawn_access.sort();
@@ -92,7 +92,7 @@ fn describe(item: &Item) -> String {
         }
         ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
         ItemKind::Alias => "KMS",
-        ItemKind::AccessKey => "access key",
+        ItemKind::AccessKey | ItemKind::LateRevocation => "access key",
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",
         ItemKind::ObjectTags => "tags of the objects in bucket",
         ItemKind::Notifications => "notifications of bucket",

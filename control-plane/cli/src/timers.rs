@@ -164,6 +164,25 @@ fn text(all: &[Listed], names: &Names) -> String {
     if let Some(table) = resources(all, names, |timers| &timers.paused_deliveries) {
         text.push_str(&format!("These deliveries are paused:\n{table}To resume them, run `{confirm}`.\n"));
     }
+    text += &access_text(all, names, &account, &confirm);
+    if !keys.is_empty() {
+        text.push_str(
+            "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",
+        );
+        text.push_str(&table(["account", "key", "destroyed after"], keys, ""));
+    }
+    if let Some(table) = resources(all, names, |timers| &timers.paused_key_deletions) {
+        text.push_str(&format!(
+            "These deletions are paused, because the tenant may have cancelled them or still need the keys:\n{table}\
+             To resume them, run `{confirm}`.\n"
+        ));
+    }
+    text + &errors
+}
+
+/// `confirm` is the command that ends the review.
+fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> String {
+    let mut text = String::new();
     if let Some(table) = resources(all, names, |timers| &timers.withdrawn_access) {
         text.push_str(&format!(
             "These resources came back without the access that had been withdrawn from them:\n{table}\
@@ -183,19 +202,14 @@ fn text(all: &[Listed], names: &Names) -> String {
              Have the tenant check those and the bucket's default encryption, then run `{confirm}`.\n"
         ));
     }
-    if !keys.is_empty() {
-        text.push_str(
-            "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",
-        );
-        text.push_str(&table(["account", "key", "destroyed after"], keys, ""));
-    }
-    if let Some(table) = resources(all, names, |timers| &timers.paused_key_deletions) {
+    if let Some(table) = resources(all, names, |timers| &timers.late_revocations) {
         text.push_str(&format!(
-            "These deletions are paused, because the tenant may have cancelled them or still need the keys:\n{table}\
-             To resume them, run `{confirm}`.\n"
+            "These keys kept their access for a while after it was withdrawn:\n{table}\
+             Look for keys and permissions that they have created with `bulkhead audit --account {account} \
+             --requests`, then run `{confirm}`.\n"
         ));
     }
-    text + &errors
+    text
 }
 
 fn resources(all: &[Listed], names: &Names, list: fn(&Timers) -> &Vec<String>) -> Option<String> {

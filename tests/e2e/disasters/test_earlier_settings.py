@@ -3,7 +3,14 @@
 import json
 
 import pytest
-from support.disasters import back_up, fetch_restrictions, health, recover_from_third_node, stop_third_node, write_off
+from support.disasters import (
+    back_up,
+    fetch_restrictions,
+    health,
+    recover_from_third_node,
+    stop_third_node,
+    write_off,
+)
 from support.errors import DENIED, OK, outcome
 from support.fleet import moment, one_cell, read, wait
 from support.identities import create_user

@@ -6,7 +6,12 @@ from support.errors import DENIED
 from support.fleet import moment, one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, policy
-from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without, merge
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+    fail_over_without,
+    merge,
+)
 
 pytestmark = [pytest.mark.release, one_cell]
 

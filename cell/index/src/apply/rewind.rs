@@ -7,6 +7,7 @@ use super::{
     write::{self, Content, Limit, Replicate},
 };
 use crate::{
+    apply::restrictions::protections,
     command::{BucketChange, Condition, Done, Refusal},
     copy,
     encryption::{KeyKind, NamedKeyId},
@@ -282,10 +283,12 @@ impl Rewinder<'_, '_> {
                 let kinds = [ItemKind::ObjectProtection];
                 restrictions::objects::restrict_revived(self.draft, self.account, name, &kinds, self.rewind.target.at)?;
 
-                let then = format::decode::<Bucket>(&bucket)?.encryption;
+                let past: Bucket = format::decode(&bucket)?;
+                let is_blocked =
+                    protections::has_blocked_customer_keys(self.draft, name, &past, self.rewind.target.at)?;
                 BucketChange::Encryption {
-                    default: Some(then.default),
-                    allows_customer_keys: Some(then.allows_customer_keys),
+                    default: Some(past.encryption.default),
+                    allows_customer_keys: Some(past.encryption.allows_customer_keys && !is_blocked),
                 }
             }
             (BucketTag::Lifecycle, None) => {

@@ -2,6 +2,7 @@
 
 use super::{Decision, draft::Draft, feeds, moves, rewind, shares, undo_transfer};
 use crate::{
+    apply::restrictions::protections,
     command::{Done, Refusal},
     format,
     keys::{self, accounts, buckets, objects, tags::AccountTag, within},
@@ -23,7 +24,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
                 (undo.days, undo.settings) = (days, settings);
             }
         }
-        UndoCommand::SetDays { account, days } => set_days(draft, account, days)?,
+        UndoCommand::SetDays { account, days } => protections::change_undo_days(draft, account, days)?,
         UndoCommand::Forget { account, to, is_early } => forget(draft, account, to, is_early)?,
         UndoCommand::BeginRewind { account, id, target } => rewind::begin(draft, account, id, target, None)?,
         UndoCommand::Rewind { account, id, step, page } => rewind::step(draft, account, (id, step), page)?,
@@ -36,7 +37,7 @@ pub(super) fn window(draft: &Draft<'_>, account: AccountId) -> Result<Option<Win
     Ok(draft.cell.undo.window(draft.get(&accounts::undo_days(account))?, draft.get(&keys::undo::log(account))?))
 }
 
-fn set_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
+pub(super) fn set_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
     draft.get(&accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
     let since = window(draft, account)?.map_or(draft.time(), |window| window.since);
     change_log(draft, account, |log| log.since = since)?;

@@ -16,6 +16,8 @@ pub const LATEST_VALUE: &str = ":latest";
 pub const SESSION_DURATION: &str = ":duration";
 pub const VERSIONING: &str = " versioning:latest";
 pub const LIFECYCLE: &str = " lifecycle:latest";
+pub const CUSTOMER_KEYS: &str = " SSE-C:latest";
+pub const UNDO_DAYS: &str = "undo days:latest";
 pub const OBJECT_LOCK: &str = " lock:latest";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {

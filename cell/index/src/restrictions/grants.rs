@@ -91,11 +91,7 @@ impl Filter {
                 let after = self.identity(rows, account, item.kind, before.clone())?;
                 (after != before).then(|| format::encode(&after).into())
             }
-            ItemKind::Policy => edit(&stored, |policy: &mut ManagedPolicy| {
-                for version in policy.versions.iter_mut().filter(|version| version.number == policy.default) {
-                    self.required_policy(&policy.id, &mut version.document);
-                }
-            })?,
+            ItemKind::Policy => edit(&stored, |policy| self.managed_policy(policy))?,
             ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
                 provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
             })?,
@@ -131,6 +127,7 @@ impl Filter {
             | ItemKind::ObjectAcls
             | ItemKind::ObjectTags
             | ItemKind::ObjectProtection
+            | ItemKind::LateRevocation
             | ItemKind::KeyDeletion => None,
         };
         Ok(changed.or(value))
@@ -172,6 +169,16 @@ impl Filter {
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
         Ok(identity)
+    }
+
+    fn managed_policy(&mut self, ManagedPolicy { id, versions, default, .. }: &mut ManagedPolicy) {
+        versions.retain(|version| {
+            self.is_current(id, format!("version {} {}", version.number, version.created.0))
+                || version.number == *default
+        });
+        for version in versions.iter_mut().filter(|version| version.number == *default) {
+            self.required_policy(id, &mut version.document);
+        }
     }
 
     /// Groups are known by their ids, because they can be renamed. A rewind may bring a member back before its group,
@@ -287,7 +294,8 @@ impl Filter {
             if rule.markers != Some(false) && !self.is_current(scope, format!("{name} delete markers")) {
                 rule.markers = Some(false);
             }
-            if rule.named_keys == Some(true) && !self.is_current(scope, format!("{name} SSE-KMS")) {
+            let key = digest(&rule.destination.key);
+            if rule.named_keys == Some(true) && !self.is_current(scope, format!("{name} SSE-KMS {key}")) {
                 rule.named_keys = None;
                 rule.destination.key = None;
             }

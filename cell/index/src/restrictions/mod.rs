@@ -93,6 +93,8 @@ pub enum ItemKind {
     /// A bucket or some of its objects may have lost a KMS key or a lock. This kind has no row, and is only reported.
     ObjectProtection,
     Logging,
+    /// An access key that worked for a while after it was revoked or restricted. This kind is only reported too.
+    LateRevocation,
 }
 
 impl Item {
@@ -146,6 +148,12 @@ pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<R
         }
     }
     Ok(entries.into())
+}
+
+/// Whether another cell or a backup may have changes of the account that this cell lacks. A request that changes
+/// nothing here may then still withdraw access that they grant.
+pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(of(view, account)?.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
 }
 
 pub fn entry(view: &dyn Reader, account: AccountId, subject: &Subject) -> Result<Option<Entry>, StoreError> {

@@ -8,6 +8,7 @@ use crate::{
 };
 use bulkhead_cell_index::{
     identity::{Identity, IdentityChange, IdentityKind, Role, UserKey},
+    restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -95,7 +96,7 @@ impl Edit<'_> {
         let mut identity = before.clone();
         change(&mut identity)?;
         check_tags(&before.tags, &identity.tags)?;
-        if identity != before {
+        if identity != before || restrictions::lacks_changes(self.view.reader(), self.account)? {
             self.put(kind, identity.clone());
         }
         Ok(identity)

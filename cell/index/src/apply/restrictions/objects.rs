@@ -4,12 +4,14 @@ use super::{inherit_denials, update};
 use crate::{
     apply::{draft::Draft, moves},
     bookkeeping::BucketState,
+    command::ObjectChange,
     copy,
     encryption::{KeyKind, NamedKeyId},
     format::V15,
     keys,
     record::Object,
     restrictions::{self, Item, ItemKind, Paused, StoredRestriction},
+    unsent,
     version::Marks,
 };
 use bulkhead_model::{
@@ -48,6 +50,30 @@ pub fn track(
         return Ok(());
     }
     kinds.into_iter().try_for_each(|kind| impose(draft, state, kind))
+}
+
+/// Setting an ACL or tags may change nothing here, and yet withdraw access that an unsent write of the object grants.
+pub fn track_unseen(
+    draft: &mut Draft<'_>,
+    state: &BucketState,
+    before: &Marks,
+    change: &ObjectChange,
+) -> Result<(), StoreError> {
+    let kind = match change {
+        ObjectChange::Acl(acl) if *acl == before.acl => ItemKind::ObjectAcls,
+        ObjectChange::Tags(tags) if *tags == before.tags => ItemKind::ObjectTags,
+        ObjectChange::Acl(_)
+        | ObjectChange::Tags(_)
+        | ObjectChange::LegalHold(_)
+        | ObjectChange::Retention { .. }
+        | ObjectChange::Restore => {
+            return Ok(());
+        }
+    };
+
+    let may_have_unsent =
+        unsent::bucket(draft.view(), state.owner)?.is_some() || restrictions::lacks_changes(draft.view(), state.owner)?;
+    track(draft, state, may_have_unsent.then_some(kind))
 }
 
 /// Overwriting an object is another way to make it private or, if its contents stay the same, to change its tags or

@@ -1,9 +1,11 @@
-//! Keeps a bucket's versioning and object lock through a recovery, and pauses lifecycle rules that were changed. The
-//! earlier settings would destroy versions that the tenant expects to be kept.
+//! Keeps the settings that protect data through a recovery: versioning, object lock, the block of SSE-C, and the
+//! retention of the undo log. Lifecycle rules that were changed are paused.
+//!
+//! Each entry has a setting's value as JSON. The latest value applies, unless it would switch the protection off.
 
 use super::{objects, update};
 use crate::{
-    apply::{Decision, buckets, draft::Draft, timers, usage},
+    apply::{Decision, buckets, draft::Draft, timers, undo, usage},
     command::{BucketChange, Refusal},
     copy,
     format::V15,
@@ -11,13 +13,13 @@ use crate::{
     record::{Bucket, BucketId},
     restrictions::{
         self, ItemKind,
-        attributes::{self, LIFECYCLE, OBJECT_LOCK, VERSIONING},
+        attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, UNDO_DAYS, VERSIONING},
         withdrawals::Withdrawals,
     },
     version::{ObjectLock, Versioning},
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -32,49 +34,82 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
         matches!(&change, BucketChange::Lifecycle { rules, .. } if old_rules.iter().any(|old| !rules.contains(old)));
 
     let done = buckets::change(draft, id, change)?;
-    let after = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
-    if draft.cell_format < V15 || state.owner.is_reserved() {
-        return Ok(done);
-    }
 
+    let Bucket { mode, encryption, owner, .. } = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
+    let scope = |setting| scope(&state.name, &before, setting);
     if removes_rule {
-        record(draft, state.owner, scope(&state.name, &after, LIFECYCLE), &())?;
+        record(draft, owner, scope(LIFECYCLE), &())?;
     }
-    if after.mode.versioning != before.mode.versioning {
-        record(draft, state.owner, scope(&state.name, &after, VERSIONING), &after.mode.versioning)?;
+    if mode.versioning != before.mode.versioning {
+        record(draft, owner, scope(VERSIONING), &mode.versioning)?;
     }
-    if after.mode.object_lock != before.mode.object_lock {
-        record(draft, state.owner, scope(&state.name, &after, OBJECT_LOCK), &after.mode.object_lock)?;
+    if mode.object_lock != before.mode.object_lock {
+        record(draft, owner, scope(OBJECT_LOCK), &mode.object_lock)?;
     }
-    if after.encryption.has_default_key() && after.encryption.default.key != before.encryption.default.key {
+    if encryption.allows_customer_keys != before.encryption.allows_customer_keys {
+        record(draft, owner, scope(CUSTOMER_KEYS), &encryption.allows_customer_keys)?;
+    }
+    if encryption.has_default_key() && encryption.default.key != before.encryption.default.key {
         objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     Ok(done)
 }
 
-/// Repeats the changes in `new` that no later one has replaced. Versioning is never suspended.
+/// `None` selects the cell's default.
+pub fn change_undo_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
+    undo::set_days(draft, account, days)?;
+    record(draft, account, UNDO_DAYS.into(), &days)
+}
+
+/// Repeats the changes in `new` that no later one has replaced.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
-    let all = restrictions::of(draft.view(), account)?.merge(new);
-    let changes = Withdrawals::new(&attributes::without_replaced(new, &all));
+    let changes = current_changes(draft, account, new)?;
     if changes.is_empty() {
         return Ok(());
     }
 
-    for (name, bucket) in copy::buckets(draft.view(), account)? {
-        let versioning: Option<Versioning> = latest(&changes, &scope(&name, &bucket, VERSIONING));
-        let lock: Option<ObjectLock> = latest(&changes, &scope(&name, &bucket, OBJECT_LOCK));
-
-        if changes.denials(&scope(&name, &bucket, LIFECYCLE)).next().is_some() {
-            timers::pause_rules_of(draft, bucket.id)?;
-        }
-        if versioning == Some(Versioning::Enabled) || lock.is_some() {
-            buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
-        }
-        if let Some(ObjectLock { default }) = lock {
-            buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
+    if let Some(days) = latest::<Option<u16>>(&changes, UNDO_DAYS) {
+        let default = draft.cell.undo.days;
+        if days.unwrap_or(default) > draft.get(&keys::accounts::undo_days(account))?.map_or(default, |own| own.0) {
+            undo::set_days(draft, account, days)?;
         }
     }
+
+    for (name, bucket) in copy::buckets(draft.view(), account)? {
+        if latest::<()>(&changes, &scope(&name, &bucket, LIFECYCLE)).is_some() {
+            timers::pause_rules_of(draft, bucket.id)?;
+        }
+        protect_bucket(draft, &changes, &name, &bucket)?;
+    }
     Ok(())
+}
+
+/// Whether a bucket has blocked SSE-C since `target`. `past` is its record at that time.
+pub fn has_blocked_customer_keys(draft: &Draft<'_>, name: &str, past: &Bucket, target: Timestamp) -> Decision<bool> {
+    let since = restrictions::since(draft.view(), past.owner, target)?;
+    Ok(latest(&current_changes(draft, past.owner, &since)?, &scope(name, past, CUSTOMER_KEYS)) == Some(false))
+}
+
+fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, bucket: &Bucket) -> Decision<()> {
+    let versioning: Option<Versioning> = latest(changes, &scope(name, bucket, VERSIONING));
+    let lock: Option<ObjectLock> = latest(changes, &scope(name, bucket, OBJECT_LOCK));
+    let allows_customer_keys: Option<bool> = latest(changes, &scope(name, bucket, CUSTOMER_KEYS));
+
+    if versioning == Some(Versioning::Enabled) || lock.is_some() {
+        buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
+    }
+    if let Some(ObjectLock { default }) = lock {
+        buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
+    }
+    if allows_customer_keys == Some(false) {
+        buckets::change(draft, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
+    }
+    Ok(())
+}
+
+fn current_changes(draft: &Draft<'_>, account: AccountId, selected: &Restrictions) -> Decision<Withdrawals> {
+    let all = restrictions::of(draft.view(), account)?.merge(selected);
+    Ok(Withdrawals::new(&attributes::without_replaced(selected, &all)))
 }
 
 /// The time of creation distinguishes the bucket from others that have had its name.
@@ -83,6 +118,10 @@ fn scope(name: &str, bucket: &Bucket, setting: &str) -> String {
 }
 
 fn record(draft: &mut Draft<'_>, account: AccountId, scope: String, value: &impl Serialize) -> Decision<()> {
+    if draft.cell_format < V15 || account.is_reserved() {
+        return Ok(());
+    }
+
     let what = serde_json::to_string(value).expect("plain data");
     let now = draft.time();
     Ok(update(draft, account, |record| record.impose(Subject::Denial { scope, what }, now))?)

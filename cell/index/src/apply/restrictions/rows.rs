@@ -71,7 +71,7 @@ impl ItemRow {
             let key = [accounts::of_kind(*tag, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
-        if item.kind == ItemKind::KeyDeletion {
+        if matches!(item.kind, ItemKind::KeyDeletion | ItemKind::LateRevocation) {
             return Ok(None);
         }
         if item.kind == ItemKind::AccessKey {

@@ -1,4 +1,5 @@
-//! Ends the role sessions that may have been issued only because a revocation arrived late.
+//! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
+//! that may have made other changes meanwhile.
 
 use super::{rows::ItemRow, update};
 use crate::{
@@ -6,8 +7,11 @@ use crate::{
     copy,
     format::{self, Record},
     identity::{Identity, IdentityKind},
-    keys::{Row, identities, restrictions::unreported},
-    restrictions::{CHAINED_SESSIONS, ItemKind, WEB_SESSIONS},
+    keys::{
+        Row, identities,
+        restrictions::{paused, unreported},
+    },
+    restrictions::{CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS},
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::StoreError;
@@ -16,7 +20,11 @@ use std::collections::BTreeSet;
 /// Call this after the command has applied restrictions to an account that was already in service.
 pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
     let mut issuers = restricted_roles_and_providers(draft)?;
-    issuers.extend(restricted_keys(draft, account)?);
+    for key in restricted_keys(draft, account)? {
+        let item = Item::new(ItemKind::LateRevocation, &key);
+        draft.put(paused(account, &item), &Paused(item));
+        issuers.insert(key);
+    }
     if issuers.is_empty() {
         return Ok(());
     }

@@ -227,7 +227,10 @@ fn changed_grants<'r>(
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
-    if source == Source::Request && (is_repeated || before.seen != after.seen) && lacks_changes(draft, owner)? {
+    if source == Source::Request
+        && (is_repeated || before.seen != after.seen)
+        && restrictions::lacks_changes(draft.view(), owner)?
+    {
         assume_widest_access(&mut before, &after);
     }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
@@ -237,12 +240,6 @@ fn changed_grants<'r>(
         });
     }
     Ok(changes)
-}
-
-/// Whether another cell or a backup may have changes of the account that this cell lacks.
-fn lacks_changes(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
-    let all = restrictions::of(draft.view(), account)?;
-    Ok(all.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
 }
 
 /// The missing changes may have granted anything, and a request that sets a policy or a block overrides them too.

@@ -67,6 +67,7 @@ pub(in crate::apply) fn change_marks(
         object.replication = Some(Status::Replica);
     }
     let before = object.marks.clone();
+    restrictions::objects::track_unseen(draft, &state, &before, &change)?;
     set(&mut object.marks, change, draft.time())?;
     if is_replicated {
         object.replication =

@@ -95,6 +95,9 @@ pub struct Timers {
     /// The buckets in which a change of the default KMS key, or of an object's key or lock, may have been undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outdated_protection: Vec<String>,
+    /// The access keys whose revocation or restriction arrived after the account was back in service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late_revocations: Vec<String>,
 }
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
