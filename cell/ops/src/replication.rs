@@ -23,6 +23,7 @@ use bulkhead_cell_index::{
     keys,
     record::{Bucket, Object},
     replication::Destination,
+    restrictions,
     version::{VersionName, Versioning},
     view::IndexView,
 };
@@ -51,7 +52,9 @@ pub(super) async fn check_change(
     let bucket = view.bucket(name)?.ok_or(Refusal::NoSuchBucket)?;
     let Some(rules) = rules else {
         return match (change, keys::buckets::replication(bucket.id).get(view.reader())?.is_some()) {
-            (BucketChange::Replication(_), has_rules) => Ok(has_rules),
+            (BucketChange::Replication(_), has_rules) => {
+                Ok(has_rules || restrictions::lacks_changes(view.reader(), bucket.owner)?)
+            }
             (_, false) => Ok(true),
             (_, true) => Err(OpError::InvalidRequest("Versioning cannot be suspended while the bucket is replicated.")),
         };

@@ -25,7 +25,7 @@ pub enum Subject {
     /// One session or share link.
     Session(AccessKeyId),
     /// All sessions and links that the role with this id issued before the restriction. With the id of an access key,
-    /// those of all roles that the key has assumed.
+    /// those of its federated users, and of all roles that it has assumed.
     RoleSessions(String),
     /// The operator's token with this digest.
     Token(String),

@@ -7,22 +7,18 @@ from support.disasters import (
     back_up,
     fetch_restrictions,
     health,
-    recover_from_third_node,
+    lose_majority,
+    rewind_target,
     stop_third_node,
     write_off,
 )
 from support.errors import DENIED, OK, outcome
-from support.fleet import moment, one_cell, read, wait
+from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
 
 pytestmark = pytest.mark.release
 BODY = b"secret"
-
-
-def rewind_target(fleet, account):
-    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
-    return moment()
 
 
 def put(account, body=BODY, key="k", **more):
@@ -42,13 +38,6 @@ def deny_reader(account):
     reader = {"AWS": f"arn:aws:iam::{account.id}:user/reader"}
     denial = deny("s3:GetObject", "arn:aws:s3:::data/*", Principal=reader)
     account.s3.put_bucket_policy(Bucket="data", Policy=policy(denial))
-
-
-def lose_majority(fleet, account):
-    fetch_restrictions(fleet, account)
-    fleet.run("node", "kill", "c1-1", "c1-2")
-    recover_from_third_node(fleet, "c1")
-    wait("the account", account.s3.list_buckets)
 
 
 @one_cell

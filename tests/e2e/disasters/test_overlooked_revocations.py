@@ -6,12 +6,13 @@ from support.disasters import (
     back_up,
     fetch_restrictions,
     health,
-    recover_from_third_node,
+    lose_majority,
+    rewind_target,
     stop_third_node,
     write_off,
 )
 from support.errors import DENIED, OK, outcome
-from support.fleet import moment, one_cell, read, wait
+from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
 from support.sessions import tenant
@@ -42,9 +43,7 @@ def lose(fleet, account, change, way="cell"):
     if way == "cell":
         stop_third_node(fleet, "c1")
         change()
-        fetch_restrictions(fleet, account)
-        fleet.run("node", "kill", "c1-1", "c1-2")
-        recover_from_third_node(fleet, "c1")
+        lose_majority(fleet, account)
     elif way == "restore":
         back_up(fleet, account)
         change()
@@ -52,8 +51,7 @@ def lose(fleet, account, change, way="cell"):
         write_off(fleet, account.cell())
         fleet.run("backup", "restore", account.id, "--yes")
     else:
-        wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
-        before = moment()
+        before = rewind_target(fleet, account)
         change()
         fleet.run("account", "rewind", account.id, "--at", before, "--yes")
     wait("the account", account.s3.list_buckets)

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from urllib.request import urlopen
 
-from support.fleet import DEADLINE_SECONDS, wait
+from support.fleet import DEADLINE_SECONDS, moment, wait
 from support.processes import processes
 
 
@@ -95,3 +95,16 @@ class PoweredOffCell:
 def fetch_restrictions(fleet, account):
     """A change of an account's settings makes the directory fetch its restrictions."""
     fleet.run("account", "quota", account.id, "--bytes", "1GiB")
+
+
+def lose_majority(fleet, account):
+    """Recovers c1 from its third node, after the directory has received the account's restrictions."""
+    fetch_restrictions(fleet, account)
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    recover_from_third_node(fleet, "c1")
+    wait("the account", account.s3.list_buckets)
+
+
+def rewind_target(fleet, account):
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
+    return moment()

@@ -20,6 +20,9 @@ use std::{collections::BTreeSet, time::Duration};
 /// Pauses or restarts all timers of an account that may lack its last changes.
 pub(super) fn hold_all(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {
     queues::restart_retention(draft, account)?;
+    if draft.cell_format >= V15 {
+        queues::redrive::cancel_all(draft, account)?;
+    }
     pause_all(draft, account)?;
     restart_key_deletions(draft, account, day_ms)
 }

@@ -4,8 +4,8 @@
 use super::{
     Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-    statements::{self, Document},
-    withdrawals::Withdrawals,
+    statements::{self, ANY, Document},
+    withdrawals::{ANY_STATEMENT, Withdrawals},
 };
 use crate::{
     access::{BucketAccess, Grantee, Ownership, PublicAccessBlock},
@@ -43,6 +43,15 @@ const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
 );
 
+/// The rows that a request can replace or delete as a whole, with the first words of their scope and their grants.
+const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
+    (ItemKind::BucketAccess, "bucket", "acl"),
+    (ItemKind::Replication, "bucket", "replica"),
+    (ItemKind::Notifications, "bucket", "events"),
+    (ItemKind::Logging, "bucket", "logs"),
+    (ItemKind::Provider, "provider", "client"),
+];
+
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
 pub struct Filter {
@@ -55,8 +64,8 @@ pub struct Filter {
     pub untested_keys: BTreeSet<String>,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
-    /// The scopes of their policies, including empty ones.
-    pub policy_scopes: BTreeSet<String>,
+    /// Grants that include everything that their policies, ACLs and rules could allow, even if those are empty.
+    pub widest: BTreeSet<Subject>,
 }
 
 impl Filter {
@@ -78,6 +87,10 @@ impl Filter {
         value: Option<Bytes>,
     ) -> Result<Option<Bytes>, StoreError> {
         let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
+        for (_, resource, grant) in LISTS_OF_GRANTS.into_iter().filter(|(kind, ..)| *kind == item.kind) {
+            self.widest.insert(Subject::Grant { scope: scope(resource), what: format!("{ANY}{grant}") });
+        }
+
         let stored = match &value {
             Some(stored) => stored.clone(),
             None if item.kind == ItemKind::BucketAccess => format::encode(&BucketAccess::default()).into(),
@@ -391,7 +404,7 @@ impl Filter {
     }
 
     fn statements(&mut self, scope: &str, text: &mut String, added: &[String]) {
-        self.policy_scopes.insert(scope.into());
+        self.widest.insert(Subject::Grant { scope: scope.into(), what: ANY_STATEMENT.into() });
         let mut document = Document::parse(text);
         let is_withdrawn = |one: &mut _| !statements::is_denial(one) && !self.keeps(scope, statements::canonical(one));
         let withdrawn: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();

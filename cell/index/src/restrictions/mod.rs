@@ -156,6 +156,11 @@ pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, Stor
     Ok(of(view, account)?.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
 }
 
+/// The same, or the account has saved writes that are not merged yet.
+pub fn may_have_unsent(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(crate::unsent::bucket(view, account)?.is_some() || lacks_changes(view, account)?)
+}
+
 pub fn entry(view: &dyn Reader, account: AccountId, subject: &Subject) -> Result<Option<Entry>, StoreError> {
     Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.entry))
 }

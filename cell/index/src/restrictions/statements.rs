@@ -5,8 +5,12 @@ use serde_json::{Map, Value};
 
 /// The version of the policy language that has variables.
 const VERSION: &str = "2012-10-17";
+const VARIABLE: &str = "${";
+const ESCAPED_VARIABLE: &str = "${$}{";
 /// A condition that is never met.
 const NEVER: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
+/// Precedes the first word of some grants that are not statements, and then stands for all of them.
+pub const ANY: &str = "any ";
 const LISTS: [&str; 3] = ["Action", "Resource", "Principal"];
 
 pub struct Document {
@@ -18,8 +22,15 @@ impl Document {
     /// Stored policies are valid, so only an empty text gives a document without statements.
     pub fn parse(text: &str) -> Self {
         let empty = || Map::from_iter([("Version".to_owned(), VERSION.into())]);
-        let mut fields = serde_json::from_str(text).unwrap_or_else(|_| empty());
-        let statements = fields.remove("Statement").map(|value| list(&value).to_vec()).unwrap_or_default();
+        let mut fields: Map<_, _> = serde_json::from_str(text).unwrap_or_else(|_| empty());
+        let mut statements = fields.remove("Statement").map(|value| list(&value).to_vec()).unwrap_or_default();
+
+        // Statements are compared and combined across documents, so all of them must use the same language.
+        if fields.get("Version").is_none_or(|version| version != VERSION) {
+            for statement in &mut statements {
+                *statement = parse(&statement.to_string().replace(VARIABLE, ESCAPED_VARIABLE));
+            }
+        }
         Self { fields, statements }
     }
 
@@ -38,6 +49,9 @@ impl Document {
     pub fn into_text(mut self) -> String {
         if self.statements.is_empty() {
             return String::new();
+        }
+        if self.statements.iter().any(|statement| statement.to_string().contains(VARIABLE)) {
+            self.fields.insert("Version".into(), VERSION.into());
         }
         self.fields.insert("Statement".into(), self.statements.into());
         Value::Object(self.fields).to_string()
@@ -62,6 +76,10 @@ pub fn parse(grant: &str) -> Value {
 
 /// Whether the grant `wide` evidently allows everything that `narrow` does.
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
+    if let Some(kind) = wide.as_str().and_then(|grant| grant.strip_prefix(ANY)) {
+        return narrow.as_str().is_some_and(|grant| grant.starts_with(kind));
+    }
+
     let (Value::Object(wide), Value::Object(narrow)) = (wide, narrow) else { return wide == narrow };
     wide.iter().all(|(name, value)| {
         let is_list = LISTS.contains(&name.as_str());

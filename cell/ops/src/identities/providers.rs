@@ -4,6 +4,7 @@ use super::{Edit, IdentityError};
 use crate::{OpError, issuers::host_among};
 use bulkhead_cell_index::{
     identity::{IdentityChange, IdentityProvider},
+    restrictions,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -70,7 +71,7 @@ impl Edit<'_> {
         let mut provider = before.clone();
         change(&mut provider);
         check(&provider)?;
-        if provider != before {
+        if provider != before || restrictions::lacks_changes(self.view.reader(), self.account)? {
             self.put_provider(provider);
         }
         Ok(())

@@ -153,11 +153,14 @@ impl Session {
     /// Whether the session was revoked, or its role was deleted since, even if the role has been brought back.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
-        if let Holder::Role { id, .. } = &self.holder {
-            for issuer in [id, self.source()] {
-                if entry(Subject::RoleSessions(issuer.into()))?.is_some_and(|entry| self.issued() <= entry.imposed) {
-                    return Ok(true);
-                }
+        let issuers = match &self.holder {
+            Holder::Role { id, .. } => vec![id.as_str(), self.source()],
+            Holder::Federated { key, .. } => vec![key.as_str()],
+            Holder::Key(_) => Vec::new(),
+        };
+        for issuer in issuers {
+            if entry(Subject::RoleSessions(issuer.into()))?.is_some_and(|entry| self.issued() <= entry.imposed) {
+                return Ok(true);
             }
         }
         if let Some(parent) = &self.parent

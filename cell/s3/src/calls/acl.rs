@@ -17,9 +17,10 @@ use crate::{
 use bulkhead_cell_index::{
     access::{Grant, Grantee, Grants, Ownership, Permission},
     command::{BucketChange, ObjectChange},
+    restrictions,
 };
 use bulkhead_cell_limits::ACL_GRANTS_MAX;
-use bulkhead_cell_ops::get_acl;
+use bulkhead_cell_ops::{OpError, get_acl};
 use bulkhead_model::AccountId;
 use bulkhead_s3::Call;
 use http::StatusCode;
@@ -34,7 +35,7 @@ pub async fn get_of_bucket(cx: &mut Context) -> Result<Answer, Error> {
 pub async fn put_of_bucket(cx: &mut Context) -> Result<Answer, Error> {
     let bucket = bucket_settings(cx, Call::PutBucketAcl).await?;
     let grants = stated(cx, bucket.owner)?;
-    if grants.is_empty() && bucket.access.grants.is_empty() {
+    if grants.is_empty() && bucket.access.grants.is_empty() && !may_have_unsent(cx, bucket.owner)? {
         return Ok(Answer::empty(StatusCode::OK));
     }
     change_bucket(cx, Call::PutBucketAcl, BucketChange::Acl(grants)).await
@@ -51,10 +52,15 @@ pub async fn get_of_object(cx: &mut Context) -> Result<Answer, Error> {
 pub async fn put_of_object(cx: &mut Context) -> Result<Answer, Error> {
     let object = object(cx).await?;
     let grants = stated(cx, object.bucket.owner)?;
-    if grants.is_empty() && object.head.marks.acl.is_empty() {
+    if grants.is_empty() && object.head.marks.acl.is_empty() && !may_have_unsent(cx, object.bucket.owner)? {
         return Ok(Answer::empty(StatusCode::OK));
     }
     change_object(cx, Call::PutObjectAcl, ObjectChange::Acl(grants)).await
+}
+
+/// A private ACL must then be recorded even if it changes nothing, because it overrides the grants of unsent changes.
+fn may_have_unsent(cx: &Context, owner: AccountId) -> Result<bool, OpError> {
+    Ok(restrictions::may_have_unsent(cx.cell().index.local().reader(), owner)?)
 }
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";

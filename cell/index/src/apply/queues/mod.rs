@@ -1,7 +1,7 @@
 //! Message queues. These functions change only the rows of messages; [`super::pending`] derives the schedule and the totals from them.
 
 mod receive;
-mod redrive;
+pub(super) mod redrive;
 mod send;
 pub(super) mod totals;
 

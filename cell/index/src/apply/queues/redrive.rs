@@ -5,7 +5,7 @@ use crate::{
     apply::{Decision, draft::Draft},
     command::Done,
     keys::queues,
-    queue::{Message, Queue, Redrive, RedriveState, command::QueueRefusal},
+    queue::{Message, Queue, Redrive, RedriveState, command::QueueRefusal, read},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::StoreError;
@@ -38,6 +38,16 @@ pub(super) fn cancel(
         queue,
         Redrive { state: RedriveState::Cancelled, ..redrive.ok_or(QueueRefusal::NoSuchRedrive)? },
     )
+}
+
+/// Ends the tasks of an account that may have lost their cancellation. The remaining messages stay in their queues.
+pub(in crate::apply) fn cancel_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    for queue in read::queues(draft.view(), account)? {
+        if let Some(redrive) = running(draft, account, &queue)? {
+            cancel(draft, account, &queue, redrive.started)?;
+        }
+    }
+    Ok(())
 }
 
 /// A redrive moves at most as many messages as the queue had at its start, so it ends even if they keep coming back. Messages in flight stay.

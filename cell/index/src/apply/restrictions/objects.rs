@@ -11,7 +11,6 @@ use crate::{
     keys,
     record::Object,
     restrictions::{self, Item, ItemKind, Paused, StoredRestriction},
-    unsent,
     version::Marks,
 };
 use bulkhead_model::{
@@ -71,8 +70,7 @@ pub fn track_unseen(
         }
     };
 
-    let may_have_unsent =
-        unsent::bucket(draft.view(), state.owner)?.is_some() || restrictions::lacks_changes(draft.view(), state.owner)?;
+    let may_have_unsent = restrictions::may_have_unsent(draft.view(), state.owner)?;
     track(draft, state, may_have_unsent.then_some(kind))
 }
 

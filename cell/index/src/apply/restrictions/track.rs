@@ -242,7 +242,8 @@ fn changed_grants<'r>(
     Ok(changes)
 }
 
-/// The missing changes may have granted anything, and a request that sets a policy or a block overrides them too.
+/// The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a block
+/// overrides them too.
 fn assume_widest_access(before: &mut Filter, after: &Filter) {
     let is_attribute = |subject: &Subject| {
         let kinds = [OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION, LATEST_VALUE];
@@ -252,9 +253,7 @@ fn assume_widest_access(before: &mut Filter, after: &Filter) {
         !matches!(subject, Subject::Denial { .. }) || is_attribute(subject) || !after.seen.contains(subject)
     });
 
-    for scope in before.policy_scopes.union(&after.policy_scopes) {
-        before.seen.insert(Subject::Grant { scope: scope.clone(), what: withdrawals::ANY_STATEMENT.into() });
-    }
+    before.seen.extend(before.widest.union(&after.widest).cloned());
 }
 
 /// A deleted user or role that comes back is denied everything, because the policies of resources may still name it.

@@ -122,7 +122,7 @@ impl Writer<'_, '_> {
         let Place { version, removed } = versions::make_way(self.draft, &mut self.state, at, current.as_ref())?;
         self.change.remove(removed);
         let mut object = Object { modified: now, version, marks, ..object };
-        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Recorded | Content::Kept)) {
+        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Kept)) {
             restrictions::objects::track_overwrite(self.draft, &self.state, current, &object)?;
         }
         object.replication = status(self.draft, (self.bucket, &self.state), Selected::object(key, &object))?;
