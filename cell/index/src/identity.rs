@@ -7,7 +7,7 @@ use super::{
     version::Tags,
 };
 use crate::queue::{Queue, topic::Topic};
-use bulkhead_model::{AccessKeyId, Timestamp};
+use bulkhead_model::{AccessKeyId, Timestamp, restrictions::Subject};
 use serde::{Deserialize, Serialize};
 
 /// The number of changes of an account's identities. A change names the revision that it was made for.
@@ -163,4 +163,6 @@ pub enum IdentityChange {
     RevokeSession(AccessKeyId),
     /// Also revokes the share links that the session has created.
     RevokeSessionAndLinks(AccessKeyId),
+    /// Imposes restrictions that the changed rows do not show.
+    Restrict(Vec<Subject>),
 }

@@ -193,10 +193,10 @@ fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, Stri
     lines.extend(failures.iter().map(|why| ("not rewound", why.clone())));
     let untold = failed.saturating_sub(failures.len() as u64);
     lines.extend((untold > 0).then(|| ("not rewound", format!("{untold} more"))));
-    lines.push(("to undo it", format!("bulkhead account rewind {account} --at {}{part}", exact(*began))));
     lines.extend(
         (*identities > 0).then(|| ("irreversible", "any user that the rewind deleted has lost its access keys".into())),
     );
+    lines.push(("to undo it", format!("bulkhead account rewind {account} --at {}{part}", exact(*began))));
     lines
 }
 

@@ -68,7 +68,7 @@ def test_deleted_identities_lose_the_credentials_that_they_got_after_a_failover(
 
     bring_back_first_cell(fleet)
 
-    wait("the revocations", lambda: all(read(s3, "data", "k") == DENIED for s3 in callers))
+    wait("the revocations", lambda: [read(s3, "data", "k") for s3 in callers] == [DENIED, "InvalidToken"])
 
 
 @one_cell

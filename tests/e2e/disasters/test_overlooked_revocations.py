@@ -6,9 +6,7 @@ from support.disasters import (
     back_up,
     fetch_restrictions,
     health,
-    lose_majority,
-    rewind_target,
-    stop_third_node,
+    lose,
     write_off,
 )
 from support.errors import DENIED, OK, outcome
@@ -36,25 +34,6 @@ def readers(clients):
 
 def expect_readers(clients, expected):
     wait(f"the readers {expected}", lambda: readers(clients) == expected)
-
-
-def lose(fleet, account, change, way="cell"):
-    """Makes a change, and then brings back the state before it."""
-    if way == "cell":
-        stop_third_node(fleet, "c1")
-        change()
-        lose_majority(fleet, account)
-    elif way == "restore":
-        back_up(fleet, account)
-        change()
-        fetch_restrictions(fleet, account)
-        write_off(fleet, account.cell())
-        fleet.run("backup", "restore", account.id, "--yes")
-    else:
-        before = rewind_target(fleet, account)
-        change()
-        fleet.run("account", "rewind", account.id, "--at", before, "--yes")
-    wait("the account", account.s3.list_buckets)
 
 
 def managed(iam, name, document):

@@ -108,3 +108,22 @@ def lose_majority(fleet, account):
 def rewind_target(fleet, account):
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
     return moment()
+
+
+def lose(fleet, account, change, way="cell"):
+    """Makes a change, and then brings back the state before it."""
+    if way == "cell":
+        stop_third_node(fleet, "c1")
+        change()
+        lose_majority(fleet, account)
+    elif way == "restore":
+        back_up(fleet, account)
+        change()
+        fetch_restrictions(fleet, account)
+        write_off(fleet, account.cell())
+        fleet.run("backup", "restore", account.id, "--yes")
+    else:
+        before = rewind_target(fleet, account)
+        change()
+        fleet.run("account", "rewind", account.id, "--at", before, "--yes")
+    wait("the account", account.s3.list_buckets)

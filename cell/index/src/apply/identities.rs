@@ -39,17 +39,11 @@ pub(super) fn change(
             IdentityChange::Alias { name, alias } => set(draft, keys::named_keys::alias(account, &name), alias),
             IdentityChange::Queue { name, queue } => queues::set(draft, account, &name, queue),
             IdentityChange::Topic { name, topic } => set(draft, keys::queues::topic(account, &name), topic),
-            IdentityChange::RevokeSession(key) => {
-                let now = draft.time();
-                restrictions::update(draft, account, |record| record.impose(Subject::Session(key), now))?;
-            }
+            IdentityChange::RevokeSession(key) => restrictions::impose(draft, account, [Subject::Session(key)])?,
             IdentityChange::RevokeSessionAndLinks(key) => {
-                let now = draft.time();
-                restrictions::update(draft, account, |record| {
-                    record.impose(Subject::Links(key.clone()), now);
-                    record.impose(Subject::Session(key), now);
-                })?;
+                restrictions::impose(draft, account, [Subject::Links(key.clone()), Subject::Session(key)])?;
             }
+            IdentityChange::Restrict(subjects) => restrictions::impose(draft, account, subjects)?,
             IdentityChange::Key { key, value } => {
                 let by_key = keys::credentials::by_key(&key);
                 if draft.get(&by_key)?.is_some_and(|other| other.account != account) {

@@ -70,7 +70,9 @@ fn of_identity_change(change: &IdentityChange) -> u8 {
         IdentityChange::Provider { .. } => V8,
         IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
         IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
-        IdentityChange::RevokeSession(_) | IdentityChange::RevokeSessionAndLinks(_) => V15,
+        IdentityChange::RevokeSession(_) | IdentityChange::RevokeSessionAndLinks(_) | IdentityChange::Restrict(_) => {
+            V15
+        }
     }
 }
 

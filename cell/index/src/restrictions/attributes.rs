@@ -2,6 +2,7 @@
 //!
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
+use super::statements::ANY;
 use crate::{identity::Identity, version::Tags};
 use bulkhead_model::{
     Timestamp,
@@ -19,6 +20,9 @@ pub const LIFECYCLE: &str = " lifecycle:latest";
 pub const CUSTOMER_KEYS: &str = " SSE-C:latest";
 pub const UNDO_DAYS: &str = "undo days:latest";
 pub const OBJECT_LOCK: &str = " lock:latest";
+
+/// No tag has this key. Its removal records that a request has replaced all tags of a resource.
+pub const OTHER_TAGS: &str = "";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {
     let tags = tags.iter().map(|(key, value)| format!("PrincipalTag/{key}={value}"));
@@ -52,6 +56,12 @@ pub fn without_replaced(selected: &Restrictions, all: &Restrictions) -> Restrict
     }
 
     selected.clone().filter(|subject, entry| {
+        if let Subject::Denial { scope, .. } = subject
+            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|at| *at > entry.imposed)
+        {
+            return false;
+        }
+
         // The removal of a value still applies after the removal of another one.
         let latest = if matches!(subject, Subject::Denial { .. }) { &last_changed } else { &last_set };
         single_valued(subject).and_then(|attribute| latest.get(&attribute)).is_none_or(|at| *at <= entry.imposed)
@@ -64,7 +74,8 @@ fn single_valued(subject: &Subject) -> Option<(&str, &str)> {
     if scope.ends_with(LATEST_VALUE) {
         return Some((scope, ""));
     }
-    let (key, _) = what.strip_prefix("Tag/").filter(|_| scope.ends_with(OF_RESOURCE))?.split_once('=')?;
+    let (key, _) =
+        what.trim_start_matches(ANY).strip_prefix("Tag/").filter(|_| scope.ends_with(OF_RESOURCE))?.split_once('=')?;
     Some((scope, key))
 }
 
@@ -75,7 +86,7 @@ pub fn key(subject: &Subject, kind: &str) -> Option<String> {
 }
 
 pub fn key_of(attribute: &str) -> String {
-    attribute.split('=').next().unwrap_or_default().to_ascii_lowercase()
+    attribute.trim_start_matches(ANY).split('=').next().unwrap_or_default().to_ascii_lowercase()
 }
 
 /// Whether a policy, given in lower case, may depend on the attribute with this key. An identity can be the resource

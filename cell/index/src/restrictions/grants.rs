@@ -235,7 +235,7 @@ impl Filter {
             return Ok(None);
         }
 
-        let is_current = self.is_current(&alias.name, alias.key.to_string());
+        let is_current = self.is_current(&format!("{}{LATEST_VALUE}", alias.name), alias.key.to_string());
         let latest = self.latest(&alias.name, Some(alias.key.to_string()));
         Ok(match latest.and_then(|key| key.parse().ok()) {
             Some(key) if rows.row(&keys::named_keys::key(account, key))?.is_some() => {

@@ -5,6 +5,7 @@
 
 pub(crate) mod attributes;
 pub(crate) mod grants;
+pub mod requests;
 mod statements;
 pub(crate) mod texts;
 pub(crate) mod withdrawals;

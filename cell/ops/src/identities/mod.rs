@@ -23,6 +23,7 @@ use super::{
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
     identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy},
+    restrictions,
     version::Tags,
     view::IndexView,
 };
@@ -32,6 +33,7 @@ use bulkhead_cell_limits::{
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::PolicyHolder,
+    restrictions::Subject,
     settings::{Hosts, IDENTITY_PROVIDERS},
 };
 use bulkhead_replica::Reader;
@@ -178,6 +180,14 @@ impl Edit<'_> {
     fn put(&mut self, kind: IdentityKind, identity: Identity) {
         let name = identity.name.clone();
         self.changes.push(IdentityChange::Identity { kind, name, identity: Some(identity) });
+    }
+
+    /// Makes the attributes that the request has set prevail over earlier changes that only another cell has.
+    pub(crate) fn override_unsent(&mut self, subjects: Vec<Subject>) -> Result<(), OpError> {
+        if !subjects.is_empty() && restrictions::lacks_changes(self.view.reader(), self.account)? {
+            self.changes.push(IdentityChange::Restrict(subjects));
+        }
+        Ok(())
     }
 
     /// The id of what the request creates: a prefix that says of what, and 17 characters.

@@ -287,19 +287,31 @@ impl Edit<'_> {
         Ok(NewSession { secret: cell_key.secret_of(&session.key), session, token })
     }
 
+    /// The first policy that tests tags or aliases is recorded, so that their changes count as restrictions.
+    fn accept_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
+        check_session_policy(policy, self.format)?;
+
+        for subject in restrictions::requests::session_issued(policy) {
+            if self.format >= V15 && restrictions::entry(self.view.reader(), self.account, &subject)?.is_none() {
+                self.changes.push(IdentityChange::Restrict(vec![subject]));
+            }
+        }
+        Ok(())
+    }
+
     /// Credentials for somebody else, who may do only what both `policy` and the policies of the key's holder allow. Without a policy that is nothing.
     ///
     /// # Errors
     /// `Invalid`, `MalformedPolicy`
     pub fn federate(
-        &self,
+        &mut self,
         key: &AccessKeyId,
         name: &str,
         (policy, tags): (Option<&str>, &SessionTags),
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
-        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
+        policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
         let holder = Holder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NOTHING).to_owned();
         let session = self.new_session(holder, seconds, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
@@ -311,7 +323,7 @@ impl Edit<'_> {
     /// # Errors
     /// `NoSuchEntity`, `Invalid`, `MalformedPolicy`
     pub fn assume_role(
-        &self,
+        &mut self,
         role: &str,
         (session, person): (&str, Option<&str>),
         (policy, web, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
@@ -323,7 +335,7 @@ impl Edit<'_> {
         if session.len() < 2 {
             return Err(IdentityError::Invalid("RoleSessionName must have at least 2 characters.".into()).into());
         }
-        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
+        policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
         let holder = Holder::Role { name: role.name, id: role.id, session: session.to_owned() };

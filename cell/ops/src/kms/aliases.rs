@@ -6,7 +6,7 @@ use super::{
     usage::{MANAGED_ALIAS, managed_id},
 };
 use crate::{OpError, identities::IdentityError};
-use bulkhead_cell_index::{encryption::NamedKeyId, identity::IdentityChange, named_key::Alias};
+use bulkhead_cell_index::{encryption::NamedKeyId, identity::IdentityChange, named_key::Alias, restrictions::requests};
 use bulkhead_cell_limits::named_keys::{ALIASES_MAX, ALIASES_OF_KEY_MAX};
 use bulkhead_model::Timestamp;
 
@@ -50,7 +50,10 @@ impl Keys<'_, '_> {
             let alias = found.ok_or_else(|| missing_alias(&keys.alias_arn(name)))?;
             keys.authorised(alias.key)?;
             Ok(Some(Alias { key: keys.target(name, target)?, updated: keys.edit.time, ..alias }))
-        })
+        })?;
+
+        let key = self.id(target)?;
+        self.edit.override_unsent(requests::value_set(name, &key.to_string()))
     }
 
     /// # Errors

@@ -9,6 +9,7 @@ use crate::{
 };
 use bulkhead_cell_index::{
     named_key::{KeyState, NamedKey, Rotation},
+    restrictions::requests,
     version::Tags,
 };
 use bulkhead_cell_limits::named_keys::{
@@ -91,10 +92,10 @@ impl Keys<'_, '_> {
     /// As [`Self::key`]; `InvalidTag`, `LimitExceeded`, `InvalidState`.
     pub fn tag(&mut self, name: &str, tags: Tags) -> Result<(), OpError> {
         let changed = self.change(name, |keys, key| {
-            key.tags = merged_tags(&key.tags, tags)?;
+            key.tags = merged_tags(&key.tags, tags.clone())?;
             keys.refuse_if_pending(key)
-        });
-        changed.map(drop)
+        })?;
+        self.edit.override_unsent(requests::tags_set(&format!("key {}", changed.id), &tags))
     }
 
     /// # Errors
@@ -103,8 +104,8 @@ impl Keys<'_, '_> {
         let changed = self.change(name, |_, key| {
             key.tags.retain(|(tag, _)| !tag_keys.contains(tag));
             Ok(())
-        });
-        changed.map(drop)
+        })?;
+        self.edit.override_unsent(requests::tags_removed(&format!("key {}", changed.id), tag_keys))
     }
 
     pub(super) fn set_policy(&self, key: &mut NamedKey, document: &str, may_lock_out: bool) -> Result<(), OpError> {

@@ -16,6 +16,7 @@ use bulkhead_cell_index::{
     identity::IdentityChange,
     keys,
     queue::{Destination, MessageId, read, topic::Topic},
+    restrictions::requests,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -142,13 +143,17 @@ impl Topics<'_> {
     }
 
     pub async fn tag(self, arn: &str, tags: &Tags) -> Result<(), OpError> {
-        self.update("sns:TagResource", arn, |_, topic| add_tags(topic, tags)).await
+        self.update("sns:TagResource", arn, |edit, topic| {
+            add_tags(topic, tags)?;
+            edit.override_unsent(requests::tags_set(&format!("topic {}", topic.name), tags))
+        })
+        .await
     }
 
     pub async fn untag(self, arn: &str, keys: &[String]) -> Result<(), OpError> {
-        self.update("sns:UntagResource", arn, |_, topic| {
+        self.update("sns:UntagResource", arn, |edit, topic| {
             topic.tags.retain(|(key, _)| !keys.contains(key));
-            Ok(())
+            edit.override_unsent(requests::tags_removed(&format!("topic {}", topic.name), keys))
         })
         .await
     }

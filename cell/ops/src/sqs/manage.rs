@@ -1,6 +1,6 @@
 //! Creates, changes, lists and deletes queues.
 
-use super::{Sqs, attributes::settings, error, fifo};
+use super::{Sqs, attributes::settings, error, fifo, redrive::ALLOW_POLICY};
 use crate::{
     OpError,
     identities::{self, Edit, check_tags, merge_tags},
@@ -12,9 +12,11 @@ use crate::{
 use bulkhead_cell_index::{
     identity::IdentityChange,
     queue::{Queue, QueueId, read},
+    restrictions::requests,
     version::Tags,
 };
 use bulkhead_cell_limits::{queues::QUEUES_PER_ACCOUNT_MAX, sqs::NAME_BYTES_MAX};
+use bulkhead_model::restrictions::Subject;
 use bulkhead_policy::{Key, TagOf, ValueList};
 use serde_json::Value;
 
@@ -78,7 +80,7 @@ impl Sqs<'_> {
         self.edit(values, |sqs, edit| {
             let queue = sqs.changed(edit, &sqs.authorised(edit.view, name)?, change)?;
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
-            Ok(())
+            edit.override_unsent(stated_attributes(name, change))
         })
         .await
     }
@@ -127,6 +129,19 @@ impl Sqs<'_> {
         let sqs = Sqs { caller: &self.caller.with_values(values), ..*self };
         identities::change(sqs.cell, sqs.caller, |edit| if edit.is_repeated { Ok(()) } else { decide(&sqs, edit) })
             .await
+    }
+}
+
+fn stated_attributes(name: &str, change: &Change) -> Vec<Subject> {
+    let resource = format!("queue {name}");
+    match change {
+        Change::Tag(tags) => requests::tags_set(&resource, tags),
+        Change::Untag(keys) => requests::tags_removed(&resource, keys),
+        Change::SetAttributes(attributes) => {
+            let policies = attributes.iter().filter(|(name, value)| name == ALLOW_POLICY && !value.is_empty());
+            policies.flat_map(|(_, policy)| requests::value_set(&resource, policy)).collect()
+        }
+        Change::Delete | Change::Purge | Change::AddPermission { .. } | Change::RemovePermission(_) => Vec::new(),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        texts, withdrawals,
+        requests, texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -85,6 +85,15 @@ pub(super) fn update(
     change(&mut changed);
     store(draft, account, &before, &before.merge(&changed));
     Ok(())
+}
+
+pub(super) fn impose(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    subjects: impl IntoIterator<Item = Subject>,
+) -> Result<(), StoreError> {
+    let now = draft.time();
+    update(draft, account, |record| subjects.into_iter().for_each(|subject| record.impose(subject, now)))
 }
 
 fn store(draft: &mut Draft<'_>, account: AccountId, before: &Restrictions, after: &Restrictions) {
@@ -159,6 +168,7 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))
     };
     let mut untested = untested_keys(draft, account, restrictions.imposed().filter_map(key).collect())?;
+    untested.retain(|key| !requests::is_tested_by_sessions(&all, key));
     for subject in restrictions.imposed().filter(|subject| key(subject).is_none()) {
         if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject {
             untested.retain(|key| !attributes::is_tested(key, &what.to_ascii_lowercase()));

@@ -3,7 +3,7 @@
 //!
 //! Each entry has a setting's value as JSON. The latest value applies, unless it would switch the protection off.
 
-use super::{objects, update};
+use super::{impose, objects};
 use crate::{
     apply::{Decision, buckets, draft::Draft, timers, undo, usage},
     command::{BucketChange, Refusal},
@@ -13,7 +13,8 @@ use crate::{
     record::{Bucket, BucketId},
     restrictions::{
         self, ItemKind,
-        attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, UNDO_DAYS, VERSIONING},
+        attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, OTHER_TAGS, UNDO_DAYS, VERSIONING},
+        requests,
         withdrawals::Withdrawals,
     },
     version::{ObjectLock, Versioning},
@@ -33,6 +34,15 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     let removes_rule =
         matches!(&change, BucketChange::Lifecycle { rules, .. } if old_rules.iter().any(|old| !rules.contains(old)));
 
+    // An unchanged value still overrides an unsent one.
+    let sets_versioning = matches!(change, BucketChange::Versioning { .. });
+    let sets_lock = matches!(change, BucketChange::ObjectLock { .. });
+    let blocks_customer_keys = matches!(change, BucketChange::Encryption { allows_customer_keys: Some(false), .. });
+    let tags = stated_tags(&state.name, &change);
+    if !tags.is_empty() && restrictions::lacks_changes(draft.view(), state.owner)? {
+        impose(draft, state.owner, tags)?;
+    }
+
     let done = buckets::change(draft, id, change)?;
 
     let Bucket { mode, encryption, owner, .. } = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
@@ -40,19 +50,30 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     if removes_rule {
         record(draft, owner, scope(LIFECYCLE), &())?;
     }
-    if mode.versioning != before.mode.versioning {
+    if sets_versioning {
         record(draft, owner, scope(VERSIONING), &mode.versioning)?;
     }
-    if mode.object_lock != before.mode.object_lock {
+    if sets_lock {
         record(draft, owner, scope(OBJECT_LOCK), &mode.object_lock)?;
     }
-    if encryption.allows_customer_keys != before.encryption.allows_customer_keys {
+    if blocks_customer_keys || encryption.allows_customer_keys != before.encryption.allows_customer_keys {
         record(draft, owner, scope(CUSTOMER_KEYS), &encryption.allows_customer_keys)?;
     }
     if encryption.has_default_key() && encryption.default.key != before.encryption.default.key {
         objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     Ok(done)
+}
+
+fn stated_tags(bucket: &str, change: &BucketChange) -> Vec<Subject> {
+    let resource = format!("bucket {bucket}");
+    if let BucketChange::MergeTags { put, remove } = change {
+        [requests::tags_set(&resource, put), requests::tags_removed(&resource, remove)].concat()
+    } else if let BucketChange::Tags(tags) = change {
+        [requests::tags_set(&resource, tags), requests::tags_removed(&resource, &[OTHER_TAGS.into()])].concat()
+    } else {
+        Vec::new()
+    }
 }
 
 /// `None` selects the cell's default.
@@ -123,8 +144,7 @@ fn record(draft: &mut Draft<'_>, account: AccountId, scope: String, value: &impl
     }
 
     let what = serde_json::to_string(value).expect("plain data");
-    let now = draft.time();
-    Ok(update(draft, account, |record| record.impose(Subject::Denial { scope, what }, now))?)
+    Ok(impose(draft, account, [Subject::Denial { scope, what }])?)
 }
 
 fn latest<T: DeserializeOwned>(changes: &Withdrawals, scope: &str) -> Option<T> {

@@ -1,7 +1,7 @@
 //! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
 //! that may have made other changes meanwhile.
 
-use super::{rows::ItemRow, update};
+use super::{impose, rows::ItemRow};
 use crate::{
     apply::draft::Draft,
     copy,
@@ -32,9 +32,8 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId) -> Result<
     // A token does not record the whole chain of roles that led to it.
     issuers.insert(CHAINED_SESSIONS.into());
 
-    let now = draft.time();
     draft.put(unreported(account), &());
-    update(draft, account, |record| issuers.into_iter().for_each(|id| record.impose(Subject::RoleSessions(id), now)))
+    impose(draft, account, issuers.into_iter().map(Subject::RoleSessions))
 }
 
 fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {

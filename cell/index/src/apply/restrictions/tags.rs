@@ -5,9 +5,10 @@ use super::{rows::ItemRow, untested_keys};
 use crate::{
     apply::draft::Draft,
     restrictions::{
-        ItemKind,
+        self, ItemKind,
         attributes::{self, OF_RESOURCE},
         grants::Filter,
+        requests,
     },
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
@@ -28,7 +29,11 @@ pub(super) fn drop_labels(
     let new_values =
         changes.iter().filter(|(subject, is_imposed)| *is_imposed && matches!(subject, Subject::Denial { .. }));
     let keys: BTreeSet<_> = new_values.filter_map(|(subject, _)| condition_key(subject)).collect();
-    let labels = untested_keys(draft, account, keys)?;
+    let mut labels = untested_keys(draft, account, keys)?;
+    if !labels.is_empty() {
+        let all = restrictions::of(draft.view(), account)?;
+        labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
+    }
 
     changes
         .retain(|(subject, is_imposed)| !is_imposed || condition_key(subject).is_none_or(|key| !labels.contains(&key)));

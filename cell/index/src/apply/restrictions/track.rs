@@ -197,10 +197,10 @@ fn changed_grants<'r>(
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
         let new = draft.now(*family, key)?;
-        is_creation &= old.is_none();
+        // Deleting an alias and creating it again is another way to move it.
+        is_creation &= old.is_none() && item.kind != ItemKind::Alias;
         if old == new {
-            let is_configuration = !matches!(item.kind, ItemKind::Queue | ItemKind::Topic | ItemKind::AccessKey);
-            if source != Source::Request || !is_configuration {
+            if source != Source::Request || item.kind == ItemKind::AccessKey {
                 continue;
             }
             is_repeated = true;

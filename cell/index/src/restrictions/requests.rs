@@ -1,0 +1,49 @@
+//! Restrictions that follow from a request, and not from the rows that it changes.
+//!
+//! A request may set an attribute to the value that it already has here. If another cell has an unsent change of that
+//! attribute, only a record of the request shows which of the two came later.
+
+use super::{
+    attributes::{self, LATEST_VALUE, OF_RESOURCE},
+    statements::ANY,
+};
+use bulkhead_model::restrictions::{Restrictions, Subject};
+
+/// The scope of the entries that say which attributes session policies test. Those policies are not stored.
+const SESSION_POLICIES: &str = "session policies";
+/// Parts of condition keys, each with the beginning of the attributes that it tests.
+const CONDITION_KEYS: [(&str, &str); 5] = [
+    ("resourcetag/", "tag/"),
+    ("resourcetag/", "principaltag/"),
+    ("buckettag/", "tag/"),
+    ("principaltag/", "principaltag/"),
+    ("kms:resourcealiases", "kms:resourcealiases"),
+];
+
+/// `resource` is the kind and the name, such as `queue jobs`.
+pub fn tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Subject> {
+    let subject =
+        |tag| Subject::Denial { scope: format!("{resource}{OF_RESOURCE}"), what: attributes::of_resource(tag) };
+    tags.iter().map(subject).collect()
+}
+
+pub fn tags_removed(resource: &str, keys: &[String]) -> Vec<Subject> {
+    let subject = |key| Subject::Grant { scope: format!("{resource}{OF_RESOURCE}"), what: format!("{ANY}Tag/{key}=") };
+    keys.iter().map(subject).collect()
+}
+
+/// The key of an alias, or the `RedriveAllowPolicy` of a queue.
+pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
+    vec![Subject::Denial { scope: format!("{resource}{LATEST_VALUE}"), what: value.into() }]
+}
+
+pub fn session_issued(policy: &str) -> Vec<Subject> {
+    let text = super::statements::parse(policy).to_string().to_ascii_lowercase();
+    let tested = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
+    tested.map(|(_, prefix)| Subject::Denial { scope: SESSION_POLICIES.into(), what: prefix.into() }).collect()
+}
+
+pub(crate) fn is_tested_by_sessions(all: &Restrictions, key: &str) -> bool {
+    let mut prefixes = CONDITION_KEYS.into_iter().map(|(_, prefix)| prefix).filter(|prefix| key.starts_with(prefix));
+    prefixes.any(|prefix| all.get(&Subject::Denial { scope: SESSION_POLICIES.into(), what: prefix.into() }).is_some())
+}
