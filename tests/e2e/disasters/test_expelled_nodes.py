@@ -6,6 +6,7 @@ from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.identities import create_user
 from support.policies import allow, policy
+from support.unsent import merge
 
 pytestmark = pytest.mark.release
 
@@ -42,6 +43,7 @@ def test_account_is_copied_out_of_expelled_nodes_if_the_recovered_node_is_lost(f
     stop_third_node(fleet, home)
     fleet.run("node", "kill", f"{home}-1", f"{home}-2")
     recover_from_third_node(fleet, home)
+    later = wait("a write", lambda: account.fill("data", 1, size=100, prefix="later"))
     start_expelled_nodes(fleet, home)
     fleet.run("node", "kill", f"{home}-3")
 
@@ -51,6 +53,12 @@ def test_account_is_copied_out_of_expelled_nodes_if_the_recovered_node_is_lost(f
     fleet.run("account", "standby", "add", account.id, "--to", other, "--wait", DEADLINE_SECONDS)
     fleet.run("account", "failover", account.id, "--to", other, "--force", "--yes")
     account.assert_holds("data", bodies)
+
+    wait("the end of the search", lambda: "only the data of its expelled nodes" in health(fleet))
+    fleet.run("node", "start", "--wait=0", f"{home}-3")
+    wait("the later write", lambda: f"account unsent {account.id}" in health(fleet))
+    wait("the merge", lambda: merge(fleet, account) == {})
+    account.assert_holds("data", later)
 
 
 @one_cell

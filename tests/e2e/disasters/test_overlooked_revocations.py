@@ -194,3 +194,17 @@ def test_unsent_lift_does_not_cancel_a_repeated_revocation_in_a_later_restore(fl
     fleet.run("backup", "restore", owner.id, "--yes")
     wait("the account", owner.s3.list_buckets)
     assert readers(clients) == ["stayer"]
+
+
+@one_cell
+def test_repeated_request_does_not_end_the_review_of_a_user(fleet, owner):
+    user = create_user(owner, "app", GRANT)
+    label = {"UserName": "app", "Tags": [{"Key": "team", "Value": "grey"}]}
+    owner.iam.tag_user(**label)
+    lose(fleet, owner, lambda: owner.iam.delete_user_policy(UserName="app", PolicyName="own"))
+
+    owner.iam.tag_user(**label)
+
+    assert "user app" in fleet.run("account", "timers", owner.id).output
+    fleet.run("account", "timers", owner.id, "--confirm", "--restore-access")
+    expect_readers({"app": user.s3}, ["app"])

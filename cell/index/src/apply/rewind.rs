@@ -337,7 +337,8 @@ impl Rewinder<'_, '_> {
                 changes.push((key, then));
             }
         }
-        if !revived.is_empty() {
+        // A bucket that this rewind has recreated already has the denials of its own past.
+        if !revived.is_empty() && bucket.created < self.rewind.began {
             restrictions::objects::inherit_from_earlier_bucket(self.draft, name, self.rewind.target.at)?;
         }
         restrictions::objects::restrict_revived(self.draft, account, name, &revived, self.rewind.target.at)?;

@@ -24,7 +24,17 @@ pub const TAGS: [AccountTag; 4] =
 pub const UNREPORTED: [u8; 1] = [0x27];
 
 pub fn entry(account: AccountId, subject: &Subject) -> Row<StoredRestriction> {
-    hashed(AccountTag::Restriction, account, subject)
+    let mut row = hashed(AccountTag::Restriction, account, subject);
+    if let Subject::LostChanges { .. } = subject {
+        let prefix = lost_changes(account);
+        row.key[..prefix.len()].copy_from_slice(&prefix);
+    }
+    row
+}
+
+/// The hashes of `Subject::LostChanges` begin with zeros, so that requests find them without reading the whole record.
+pub fn lost_changes(account: AccountId) -> Vec<u8> {
+    [accounts::of_kind(AccountTag::Restriction, account), vec![0; 4]].concat()
 }
 
 pub fn paused(account: AccountId, item: &Item) -> Row<Paused> {

@@ -154,7 +154,8 @@ pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<R
 /// Whether another cell or a backup may have changes of the account that this cell lacks. A request that changes
 /// nothing here may then still withdraw access that they grant.
 pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(of(view, account)?.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. })))
+    let losses = rows::<StoredRestriction>(view, &keys::restrictions::lost_changes(account), &[], usize::MAX)?;
+    Ok(losses.iter().any(|(_, loss)| matches!(loss.subject, Subject::LostChanges { .. }) && !loss.entry.is_lifted))
 }
 
 /// The same, or the account has saved writes that are not merged yet.

@@ -83,6 +83,11 @@ pub(super) fn update(
     let before = restrictions::of(draft.view(), account)?;
     let mut changed = before.clone();
     change(&mut changed);
+
+    // An earlier call in this command may have dropped more entries than this one would.
+    if let Some(forgotten) = draft.get(&keys::restrictions::entry(account, &Subject::Forgotten))? {
+        changed = changed.merge(&vec![(forgotten.subject, forgotten.entry)].into());
+    }
     store(draft, account, &before, &before.merge(&changed));
     Ok(())
 }

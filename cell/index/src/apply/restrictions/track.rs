@@ -126,6 +126,15 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
         }
     }
 
+    // Automation that repeats a request must not end the review of an identity.
+    let is_identity = matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role | ItemKind::Provider);
+    if is_identity
+        && source == Source::Request
+        && draft.now(row.family, &row.key)? == draft.stored(row.family, &row.key)?
+    {
+        return Ok(());
+    }
+
     let withdrawn = keys::restrictions::withdrawn(row.account, &row.item);
     let is_just_restricted = draft.get(&withdrawn)? != withdrawn.get(draft.view())?;
     if is_just_restricted {

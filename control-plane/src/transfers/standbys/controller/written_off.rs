@@ -55,8 +55,8 @@ async fn step(cx: Context, cell: CellId, known: WrittenOffCell) -> Result<(), Di
     } else if known.rescue == Rescue::Waiting {
         Rescue::Running("keep its nodes running while their writes are saved".into())
     } else {
-        match save_all(&cx, &cell, &returned).boxed().await {
-            Ok(()) => Rescue::Saved,
+        match rescue_nodes(&cx, &cell, &returned).boxed().await {
+            Ok(rescue) => rescue,
             // The nodes may have been removed during this pass.
             Err(_) if known.rescue == Rescue::Saved && cx.cells.held_copies(&cell).await.is_err() => Rescue::Saved,
             Err(why) => Rescue::Running(format!("its writes cannot be saved yet: {why:#}")),
@@ -87,20 +87,27 @@ async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<R
 }
 
 /// If the survivors of a recovery are lost too, the nodes that it has expelled have the cell's last index.
-async fn readmit_expelled(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<()> {
+async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<Rescue> {
     let fleet = read::restrictions(&cx.directory.local_view(), None)?;
-    if returned.iter().all(|node| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node)) {
-        for node in returned.iter().filter(|node| node.status.is_expelled()) {
-            cx.cells.readmit(cell, node.admin).await?;
-        }
+    let is_expelled = |node: &ReturnedNode| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node);
+    if !returned.iter().all(is_expelled) {
+        let is_informed = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
+        anyhow::ensure!(
+            returned.iter().all(is_informed),
+            "expelled nodes are running beside the recovered ones; stop them"
+        );
+        return save_all(cx, cell).await.map(|()| Rescue::Saved);
     }
-    Ok(())
+
+    for node in returned.iter().filter(|node| node.status.is_expelled()) {
+        cx.cells.readmit(cell, node.admin).await?;
+    }
+    save_all(cx, cell).await?;
+    Ok(Rescue::Running("only the data of its expelled nodes has been saved; start the other nodes if you can".into()))
 }
 
 /// An account that cannot be saved does not hold up the others.
-async fn save_all(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<()> {
-    readmit_expelled(cx, cell, returned).await?;
-
+async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
 
