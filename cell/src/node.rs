@@ -169,6 +169,7 @@ impl Node {
         let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
         let admin = Admin {
             identity: admin_identity(&config),
+            start: bulkhead_cell_admin::NodeStart::record(&index, env.clock.now()).await,
             index,
             chunks: chunks.clone(),
             disks: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),

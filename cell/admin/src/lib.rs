@@ -66,6 +66,7 @@ use bulkhead_service::{
 use error::AdminError;
 pub use gauges::with_gauges;
 use moves::Moves;
+pub use recovery::NodeStart;
 pub use reserved::Reserved;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
@@ -95,6 +96,7 @@ pub struct Identity {
 pub struct Admin {
     pub identity: Identity,
     pub index: IndexHandle,
+    pub start: NodeStart,
     pub chunks: ChunkStore,
     pub disks: disks::DiskChanges,
     /// Progress and results of the jobs.

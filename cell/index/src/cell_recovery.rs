@@ -12,7 +12,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, NodeId, Timestamp,
-    api::cell::{IndexRecovery, UncheckedAccount},
+    api::cell::{IndexRecovery, Rollback, UncheckedAccount},
 };
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,8 @@ pub enum RecoveryCommand {
     },
     /// Does nothing while an account is unchecked.
     Finish,
+    /// Like `Begin`, but the cell has served requests since it lost the changes.
+    BeginAfterRollback(Rollback),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,9 @@
 use super::{CellError, Cells, restrictions::if_supported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
-    api::cell::{AccountDocument, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{
+        AccountDocument, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, Rollback, UncheckedAccount,
+    },
 };
 use http::Method;
 use std::net::SocketAddr;
@@ -36,6 +38,10 @@ impl Cells {
 
     pub async fn recover_index(&self, cell: &CellId, node: SocketAddr, body: &RecoverIndex) -> Result<(), CellError> {
         self.on_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
+    }
+
+    pub async fn recover_from_rollback(&self, cell: &CellId, rollback: &Rollback) -> Result<(), CellError> {
+        self.on_any_node(cell, Method::POST, "/admin/v1/recovery/rollback", Some(rollback)).await
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {

@@ -1,8 +1,10 @@
-//! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return.
+//! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return. Also starts the
+//! recovery of a cell whose disks were rolled back.
 
 use super::plan::{
     accounts::{self, CheckError, Verdict},
     expelled,
+    rollback::{self, LogPosition},
 };
 use crate::{
     cell_client::summary::CellReport,
@@ -22,11 +24,18 @@ pub struct FinishCellRecoveries {
     cx: Context,
     /// For each expelled node, the log position up to which its revocations have been imported.
     imported: BTreeMap<(CellId, NodeId), u64>,
+    positions: BTreeMap<CellId, LogPosition>,
 }
 
 impl FinishCellRecoveries {
     pub fn new(cx: Context) -> Self {
-        Self { cx, imported: BTreeMap::new() }
+        Self { cx, imported: BTreeMap::new(), positions: BTreeMap::new() }
+    }
+
+    async fn detect_rollback(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
+        let position = rollback::check(&self.cx, id, cell, report, self.positions.get(id).copied()).await?;
+        self.positions.extend(position.map(|position| (id.clone(), position)));
+        Ok(())
     }
 
     async fn handle_expelled(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
@@ -53,6 +62,7 @@ impl Job for FinishCellRecoveries {
         self.imported.retain(|(id, expelled), _| {
             cells.get(id).is_some_and(|cell| cell.nodes.iter().any(|node| node.node == *expelled))
         });
+        self.positions.retain(|id, _| cells.contains_key(id));
 
         let mut result = Ok(());
         for (id, cell) in cells.iter().filter(|(_, record)| cell::runs(&record.state)) {
@@ -60,6 +70,7 @@ impl Job for FinishCellRecoveries {
             let recorded = expelled::record(&self.cx, id, &report).await.map_err(CheckError::from);
             let may_check = recorded.is_ok();
             result = result.and(recorded).and(self.handle_expelled(id, cell, &report).boxed().await);
+            result = result.and(self.detect_rollback(id, cell, &report).boxed().await);
 
             if let Some(recovery) = report.recovery().filter(|recovery| may_check && !recovery.is_finished) {
                 result = result.and(check_accounts(&self.cx, id, recovery).boxed().await);
@@ -72,6 +83,11 @@ impl Job for FinishCellRecoveries {
 impl Controller for FinishCellRecoveries {
     /// The directory's own recovery waits for this one.
     const RUNS_ON_HOLD: bool = true;
+
+    /// Another leader may have replaced the voters meanwhile.
+    fn begin_term(&mut self) {
+        self.positions.clear();
+    }
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), CheckError> {

@@ -9,15 +9,19 @@ use crate::{
 };
 use bulkhead_cell_limits::{RECOVERY_CHUNKS_KEPT, RECOVERY_EPOCHS_SKIPPED};
 use bulkhead_model::{
-    AccountId, NodeId, Timestamp,
-    api::cell::{IndexRecovery, UncheckedAccount},
+    AccountId, Timestamp,
+    api::cell::{IndexRecovery, Rollback, UncheckedAccount},
 };
 use bulkhead_moves::{Order, Presence, backup, call::Terms};
 
 pub(super) fn run(draft: &mut Draft<'_>, command: RecoveryCommand) -> Decision {
     let running = cell_recovery::latest(draft.view())?.filter(|recovery| !recovery.is_finished);
     match (command, running) {
-        (RecoveryCommand::Begin { at, expelled }, running) => begin(draft, at, expelled, running)?,
+        (RecoveryCommand::Begin { at, expelled }, running) => {
+            let last_change = running.map_or(draft.time(), |earlier| earlier.last_change);
+            begin(draft, IndexRecovery { at, last_change, expelled, is_finished: false })?;
+        }
+        (RecoveryCommand::BeginAfterRollback(rollback), _) => begin_after_rollback(draft, rollback)?,
         (_, None) => {}
         (RecoveryCommand::Resume { account, day_ms }, Some(_)) => resume(draft, *account, day_ms)?,
         (RecoveryCommand::Checked { account }, Some(_)) => draft.delete(keys::meta::unchecked(account)),
@@ -44,11 +48,27 @@ pub(super) fn admit(draft: &mut Draft<'_>, account: AccountId, order: Order) -> 
     Ok(())
 }
 
-fn begin(draft: &mut Draft<'_>, at: Timestamp, expelled: Vec<NodeId>, running: Option<IndexRecovery>) -> Decision<()> {
-    let last_change = running.map_or(draft.time(), |earlier| earlier.last_change);
-    draft.put(keys::meta::recovery(), &RecoveryRecord(IndexRecovery { at, last_change, expelled, is_finished: false }));
-    keep_unknown_chunks(draft, at)?;
+fn begin_after_rollback(draft: &mut Draft<'_>, Rollback { at, last_change, after }: Rollback) -> Decision<()> {
+    if cell_recovery::latest(draft.view())?.map(|recovery| recovery.at) > after {
+        return Ok(());
+    }
 
+    for account in begin(draft, IndexRecovery { at, last_change, expelled: Vec::new(), is_finished: false })? {
+        // The feed has reused the positions of the lost changes, so any copy may be newer.
+        let row = keys::meta::unchecked(account);
+        if let Some(UncheckedRecord(unchecked)) = draft.get(&row)? {
+            draft.put(row, &UncheckedRecord(UncheckedAccount { feed_end: 0, followers: Vec::new(), ..unchecked }));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the cell's accounts.
+fn begin(draft: &mut Draft<'_>, recovery: IndexRecovery) -> Decision<Vec<AccountId>> {
+    keep_unknown_chunks(draft, recovery.at)?;
+    draft.put(keys::meta::recovery(), &RecoveryRecord(recovery));
+
+    let mut accounts = Vec::new();
     let mut cursor = draft.cursor(keys::accounts::FAMILY);
     cursor.seek(&keys::accounts::record_from(AccountId::FIRST))?;
     while let Some((account, _)) = keys::accounts::record_at(&*cursor)?.filter(|(account, _)| !account.is_reserved()) {
@@ -58,9 +78,10 @@ fn begin(draft: &mut Draft<'_>, at: Timestamp, expelled: Vec<NodeId>, running: O
         if let Presence::Serving { epoch } = moves::residence(draft, account)?.presence {
             moves::carry_out(draft, account, Order::Fence { epoch }, Terms::default(), None)?;
         }
+        accounts.push(account);
         cursor.advance()?;
     }
-    Ok(())
+    Ok(accounts)
 }
 
 fn keep_unknown_chunks(draft: &mut Draft<'_>, at: Timestamp) -> Decision<()> {

@@ -13,7 +13,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, NodeId, Timestamp,
-    api::cell::{Activation, IndexRecovery, UncheckedAccount},
+    api::cell::{Activation, IndexRecovery, Rollback, UncheckedAccount},
     restrictions::{Entry, Restrictions, Subject},
 };
 
@@ -37,6 +37,10 @@ fn format_15_has_the_bytes_it_was_released_with() {
         ("Begin", RecoveryCommand::Begin { at, expelled: vec![NodeId(4)] }),
         ("Checked", RecoveryCommand::Checked { account }),
         ("Finish", RecoveryCommand::Finish),
+        (
+            "BeginAfterRollback",
+            RecoveryCommand::BeginAfterRollback(Rollback { at, last_change: Timestamp(2), after: Some(Timestamp(1)) }),
+        ),
     ] {
         let command = Command::Recovery(command);
         lines

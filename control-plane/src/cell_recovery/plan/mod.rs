@@ -3,4 +3,5 @@
 pub mod accounts;
 mod copies;
 pub mod expelled;
+pub mod rollback;
 pub mod survivors;

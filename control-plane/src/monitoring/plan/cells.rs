@@ -86,6 +86,7 @@ pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> V
     let ready = report.nodes.iter().filter(|one| one.status.as_ref().is_ok_and(|status| status.ready));
     found.extend(rules::of_requests(id, &Vec::from_iter(ready.flat_map(|one| &one.requests))));
     found.extend(report.recovery().filter(|recovery| !recovery.is_finished).map(|_| rules::of_unchecked_accounts(id)));
+    found.extend(report.recovery().and_then(|recovery| rules::of_rollback(id, recovery, report.asked_at)));
     found.extend(report.pending().into_iter().flat_map(rules::decisions::of_accounts));
     rules::mark_voters(id, &cx.watch.roles(id), &mut found);
     rules::list_damaged(id, &report.damaged, &report.unavailable, &mut found);

@@ -1,12 +1,19 @@
 //! Detects problems that affect a whole cell, and low capacity in a region.
 
 use super::{Found, outage, warning};
-use crate::{directory::record::Cell, limits::HEADROOM_LOW_PERCENT, monitoring::record::Probed};
+use crate::{
+    directory::{record::Cell, rules::cell::time},
+    limits::{HEADROOM_LOW_PERCENT, ROLLBACK_REPORTED},
+    monitoring::record::Probed,
+};
 use bulkhead_api::{
     CellState, ClosedBy,
     health::{Kind, Severity},
 };
-use bulkhead_model::{CellId, Timestamp, api::cell::MemberRole};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::cell::{IndexRecovery, MemberRole},
+};
 
 /// Problems of a cell as a whole. `down` says why none of its nodes serves requests.
 pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str>) -> Vec<Found> {
@@ -72,6 +79,15 @@ pub fn of_unchecked_accounts(id: &CellId) -> Found {
     let what = "out of service until the cell's recovery has checked them";
     let help = format!("bulkhead cell recover {id}");
     outage(Kind::RequestsFail, &format!("some accounts of cell {id}"), what, "their requests fail", help)
+}
+
+/// A recent recovery that no operator has asked for.
+pub fn of_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<Found> {
+    (recovery.expelled.is_empty() && now < recovery.at.plus(ROLLBACK_REPORTED)).then(|| {
+        let impact = format!("their changes after {} may be missing", time(recovery.last_change));
+        let help = format!("bulkhead cell recover {id}");
+        warning(Kind::CellFailed, &format!("cell {id}"), "its nodes were started from older disks", &impact, help)
+    })
 }
 
 /// Points out which of the nodes that are down are voters, in a cell that also has learners.

@@ -164,11 +164,19 @@ pub async fn suspect(cx: &Context, copy: &Link, home: &Link) -> Result<Option<Su
         !has_records && is_source_missing(&view, copy, began, follows.clone(), &home.cell).map_err(transient)?;
     drop(view);
 
-    let suspicion = if is_missing && status.read_to > home.status().await?.read_to {
+    let mut suspicion = if is_missing && status.read_to > home.status().await?.read_to {
         Some(Suspicion { needs_scan: false, lost_at: None })
     } else {
         compare(&known, &held, &copy.cell, follows.as_ref(), status.read_to)
     };
+
+    // If the source's disks were rolled back unnoticed, only the positions show the loss.
+    let is_dismissed = known.get(&dismissal(&copy.cell)) > held.get(&dismissal(&copy.cell));
+    if suspicion.is_none() && !is_dismissed && follows.as_ref() == Some(&home.cell) {
+        let feed_end = home.status().await?.feed_end;
+        suspicion =
+            (feed_end > 0 && status.read_to > Some(feed_end)).then_some(Suspicion { needs_scan: true, lost_at: None });
+    }
 
     // An incomplete copy cannot be served, however far it has read.
     let is_incomplete = suspicion.is_some() && copy.call(&Call::IsProvisional).await == Ok(true);

@@ -88,6 +88,9 @@ async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<R
 
 /// If the survivors of a recovery are lost too, the nodes that it has expelled have the cell's last index.
 async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) -> anyhow::Result<Rescue> {
+    // The two groups of nodes may have created different key pairs.
+    cx.cells.forget_keys(cell);
+
     let fleet = read::restrictions(&cx.directory.local_view(), None)?;
     let is_expelled = |node: &ReturnedNode| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node);
     if !returned.iter().all(is_expelled) {
