@@ -71,7 +71,7 @@ impl Replica {
     }
 
     /// Lets this expelled node form its old group again with other expelled nodes, so that their data can be read.
-    /// It is expelled again as soon as it reaches a survivor.
+    /// The node is expelled again as soon as it reaches a survivor.
     ///
     /// # Errors
     /// When the change cannot be saved.
