@@ -21,6 +21,7 @@ use tokio::time::Instant;
 /// The state of a cell's log when the cell last served requests.
 #[derive(Clone, Copy)]
 pub struct LogPosition {
+    /// The index of the last applied entry. A node reports the number of entries, which is one more.
     applied: u64,
     term: u64,
     /// Positions are comparable only within one cell, and up to its next recovery.
@@ -50,7 +51,7 @@ pub async fn check(
         return Ok(previous.map(|previous| LogPosition { has_been_down: true, ..previous }));
     };
     let current = LogPosition {
-        applied: newest.applied,
+        applied: newest.applied.saturating_sub(1),
         term: newest.term,
         created: cell.created,
         recovered_at: report.recovery().map(|recovery| recovery.at),
