@@ -131,7 +131,7 @@ impl Node {
         let (replica, chunks, start_room) = open_stores(&config, disks, &wire, &env).await?;
         chunks.configure(&config.blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
-        let (routes, index) = Routes::start(&config, index, &wire, &env);
+        let (routes, index) = Routes::start(&config, index, &wire, &env).await;
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
         let names = Names::new(control_plane.clone(), env.clock.clone());
@@ -169,7 +169,6 @@ impl Node {
         let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
         let admin = Admin {
             identity: admin_identity(&config),
-            start: bulkhead_cell_admin::NodeStart::record(&index, env.clock.now()).await,
             index,
             chunks: chunks.clone(),
             disks: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),
@@ -480,6 +479,8 @@ fn waits_for(cell: &NodeContext, limiter: &Limiter) -> health::Waits {
             waits.push("a leader".to_owned());
         } else if !status.ready {
             waits.push("the index to catch up".to_owned());
+        } else if index.gate().is_outdated() {
+            waits.push("the control plane to check the index, which is older than its last checkpoint".to_owned());
         } else if status.members.len() > 1 && !limiter.is_settled() {
             waits.push("rate-limit leases to expire".to_owned());
         }

@@ -304,6 +304,8 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
 pub const HEADROOM_LOW_PERCENT: u64 = 20;
 /// Problems that are kept and shown.
 pub const PROBLEMS_MAX: usize = 1_000;
+/// Multiplied by the number of cells, the least time between two checkpoints of one cell.
+pub const CHECKPOINT_SPACING: Duration = Duration::from_millis(100);
 /// How long `health` reports that a cell was started from older disks.
 pub const ROLLBACK_REPORTED: Duration = Duration::from_hours(24);
 /// How long `health` reports a retired cell after its last call. Nodes call at least every 30 seconds.

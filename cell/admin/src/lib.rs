@@ -66,7 +66,6 @@ use bulkhead_service::{
 use error::AdminError;
 pub use gauges::with_gauges;
 use moves::Moves;
-pub use recovery::NodeStart;
 pub use reserved::Reserved;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
@@ -96,7 +95,6 @@ pub struct Identity {
 pub struct Admin {
     pub identity: Identity,
     pub index: IndexHandle,
-    pub start: NodeStart,
     pub chunks: ChunkStore,
     pub disks: disks::DiskChanges,
     /// Progress and results of the jobs.

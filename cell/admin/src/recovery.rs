@@ -3,7 +3,7 @@
 //! The control plane chooses the surviving index and checks the accounts.
 
 use super::{
-    Admin, IndexHandle,
+    Admin,
     accounts::{desired_state, id, json},
     error::AdminError,
     fleet::After,
@@ -21,32 +21,9 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{
     Timestamp,
-    api::cell::{HELD_ACCOUNTS_PER_ANSWER, IndexAtStart, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{HELD_ACCOUNTS_PER_ANSWER, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
 use http::StatusCode;
-use tokio::time::Instant;
-
-/// The moment at which this node opened its index, and what the index held.
-#[derive(Clone, Copy)]
-pub struct NodeStart {
-    at: Instant,
-    index: Option<IndexAtStart>,
-}
-
-impl NodeStart {
-    /// Call this before other nodes can reach this one.
-    pub async fn record(index: &IndexHandle, at: Instant) -> Self {
-        let read = async {
-            let log_end = index.replica().log_end().await?;
-            let last_change = index.local().time()?;
-            Ok::<_, AdminError>(log_end.map(|end| IndexAtStart { log_end: end.index, last_change }))
-        };
-
-        // A node with a damaged index must still start, because it rebuilds the index from the others.
-        let found = read.await.inspect_err(|error| tracing::warn!(%error, "cannot read the position of the index"));
-        Self { at, index: found.unwrap_or_default() }
-    }
-}
 
 pub(super) fn routes() -> Router<Admin> {
     Router::new()
@@ -54,7 +31,7 @@ pub(super) fn routes() -> Router<Admin> {
         .route("/admin/v1/recovery/index", get(index_copy))
         .route("/admin/v1/recovery/expel", post(expel).delete(readmit))
         .route("/admin/v1/recovery/accounts/{account}", put(resume).delete(mark_checked))
-        .route("/admin/v1/recovery/rollback", post(begin_after_rollback))
+        .route("/admin/v1/recovery/checkpoint", put(write_checkpoint))
         .route("/admin/v1/recovery/finish", post(finish))
         .route("/admin/v1/holdings/unchecked", get(unchecked))
 }
@@ -67,8 +44,6 @@ async fn index_copy(State(admin): State<Admin>) -> Result<Json<IndexCopy>, Admin
         last_change: admin.index.local().time()?,
         is_damaged: replica.damage().is_some(),
         voters: replica.voter_sets(),
-        at_start: admin.start.index,
-        uptime_ms: u64::try_from((admin.env.clock.now() - admin.start.at).as_millis()).unwrap_or(u64::MAX),
     }))
 }
 
@@ -92,9 +67,9 @@ async fn begin(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, Ad
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn begin_after_rollback(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn write_checkpoint(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.needs_format(format::V15)?;
-    execute(&admin, RecoveryCommand::BeginAfterRollback(json(&body)?)).await
+    execute(&admin, RecoveryCommand::Checkpoint(json(&body)?)).await
 }
 
 async fn show(State(admin): State<Admin>) -> Result<Json<Option<IndexRecovery>>, AdminError> {

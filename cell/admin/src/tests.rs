@@ -55,7 +55,6 @@ impl Node {
         let (index, waiting) = (calls.index.clone(), calls.index.clone());
         let poison = Poison::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
         let admin = Admin {
-            start: crate::NodeStart::record(&calls.index, calls.env.clock.now()).await,
             disks: crate::disks::DiskChanges::new(dir.path()),
             moves: Moves::new(calls.clone(), &Token::new(TOKEN).expect("long enough")),
             calls,

@@ -105,7 +105,7 @@ fn describe(item: &Item) -> String {
         ItemKind::Provider => "identity provider",
         ItemKind::Queue => "queue",
         ItemKind::Topic => "topic",
-        ItemKind::BucketAccess | ItemKind::ObjectProtection => "bucket",
+        ItemKind::BucketAccess | ItemKind::ObjectProtection | ItemKind::ObjectLocks => "bucket",
         ItemKind::Replication => "replication of bucket",
         ItemKind::Lifecycle => "lifecycle rules of bucket",
     };

@@ -12,7 +12,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, NodeId, Timestamp,
-    api::cell::{IndexRecovery, Rollback, UncheckedAccount},
+    api::cell::{Checkpoint, IndexRecovery, UncheckedAccount},
 };
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,7 @@ pub enum RecoveryCommand {
     },
     /// Does nothing while an account is unchecked.
     Finish,
-    /// Like `Begin`, but the cell has served requests since it lost the changes.
-    BeginAfterRollback(Rollback),
+    Checkpoint(Checkpoint),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +49,21 @@ pub struct UncheckedRecord(pub UncheckedAccount);
 pub struct KeptEpochs {
     pub epochs: Range<u64>,
     pub until: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LastCheckpoint {
+    At(Timestamp),
+    /// A recovery has begun since, which accounts for any checkpoints that are missing.
+    Recovered,
+}
+
+/// The time of the index's last checkpoint, if that is before `expected`.
+pub fn outdated_checkpoint(view: &dyn Reader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
+    Ok(match keys::meta::checkpoint().get(view)?.unwrap_or(LastCheckpoint::At(Timestamp::default())) {
+        LastCheckpoint::At(own) => (own < expected).then_some(own),
+        LastCheckpoint::Recovered => None,
+    })
 }
 
 pub fn latest(view: &dyn Reader) -> Result<Option<IndexRecovery>, StoreError> {

@@ -14,6 +14,10 @@ pub trait Routing: Send + Sync {
     /// False from the node's start until it has checked the routes of its accounts.
     fn is_confirmed(&self) -> bool;
 
+    /// Whether the node's index is older than the checkpoint that the control plane reported when the node started.
+    /// Either the node is still catching up, or the cell was started from older disks and awaits its recovery.
+    fn is_outdated(&self) -> bool;
+
     /// Whether the fleet has taken away an account that the index serves at `epoch`.
     fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool;
 }
@@ -31,12 +35,16 @@ impl Gate {
         self.0.as_ref().is_none_or(|routing| routing.is_confirmed())
     }
 
+    pub fn is_outdated(&self) -> bool {
+        self.0.as_ref().is_some_and(|routing| routing.is_outdated())
+    }
+
     /// Whether the cell owns the account, and the account is neither suspended nor deleted.
     pub fn may_act(&self, view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
         let Presence::Serving { epoch } = residence::of(view, account)?.presence else { return Ok(false) };
         let is_routed =
             self.0.as_ref().is_none_or(|routing| routing.is_confirmed() && !routing.is_revoked(account, epoch));
         let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);
-        Ok((is_routed || account.is_reserved()) && !is_suspended)
+        Ok((is_routed || account.is_reserved()) && !is_suspended && !self.is_outdated())
     }
 }

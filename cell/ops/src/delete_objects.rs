@@ -11,6 +11,7 @@ use bulkhead_cell_index::{
     command::{Command, DeleteObject, Deleted, Done, Refusal},
     format::FORMAT_OF_VERSIONS,
     record::Bucket,
+    restrictions::{ItemKind, is_paused_in},
     version::VersionName,
     view::IndexView,
 };
@@ -18,6 +19,9 @@ use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, DELETE_KEYS_MAX};
 use bulkhead_model::refusal::Reason;
 use bulkhead_s3::Call;
 use std::collections::BTreeMap;
+
+const LOCKS_LOST: &str = "Versions in this bucket cannot be deleted, because a recovery may have lost some of their \
+    locks. Set the locks again, and ask your operator to confirm the recovery.";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
@@ -74,6 +78,12 @@ async fn denials(
         let may_delete = |object: &DeleteObject| {
             let on = Resource::from((&request.bucket, &object.key, object.version));
             authorise(view, caller, Call::DeleteObject, bucket, on)?;
+            if object.version.is_some()
+                && bucket.mode.object_lock.is_some()
+                && is_paused_in(view.reader(), bucket.id, ItemKind::ObjectLocks)?
+            {
+                return Err(OpError::AccessDenied(Some(LOCKS_LOST.into())));
+            }
             match request.bypass {
                 true => authorise_action(view, caller, "s3:BypassGovernanceRetention", bucket, on),
                 false => Ok(()),

@@ -204,6 +204,9 @@ impl S3Api {
     /// Handles a request. The only place that knows the order of the steps.
     async fn run(&self, cx: &mut Context) -> Result<Answer, Error> {
         self.has_quorum()?;
+        if self.cell.index.gate().is_outdated() {
+            return Err(Error::from(Code::ServiceUnavailable).retry_after(1).not_executed());
+        }
         #[cfg(debug_assertions)]
         match flaw::strikes(&cx.head.method).await {
             Some(Strike::Failure) => return Err(Code::InternalError.into()),

@@ -199,7 +199,8 @@ fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> S
     if let Some(table) = resources(all, names, |timers| &timers.outdated_protection) {
         text.push_str(&format!(
             "Objects in these buckets may lack their latest KMS key, retention or legal hold:\n{table}\
-             Have the tenant check those and the bucket's default encryption, then run `{confirm}`.\n"
+             Have the tenant check those and the bucket's default encryption, then run `{confirm}`. Until then, \
+             versions that may have lost a lock cannot be deleted.\n"
         ));
     }
     if let Some(table) = resources(all, names, |timers| &timers.late_revocations) {

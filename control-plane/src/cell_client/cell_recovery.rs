@@ -4,7 +4,7 @@ use super::{CellError, Cells, restrictions::if_supported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{
-        AccountDocument, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, Rollback, UncheckedAccount,
+        AccountDocument, Checkpoint, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount,
     },
 };
 use http::Method;
@@ -40,8 +40,10 @@ impl Cells {
         self.on_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
     }
 
-    pub async fn recover_from_rollback(&self, cell: &CellId, rollback: &Rollback) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::POST, "/admin/v1/recovery/rollback", Some(rollback)).await
+    /// Returns false if the cell has an older format.
+    pub async fn write_checkpoint(&self, cell: &CellId, checkpoint: &Checkpoint) -> Result<bool, CellError> {
+        let written = self.on_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
+        if_supported(written.map(|()| true))
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {

@@ -460,7 +460,7 @@ impl Cells {
     }
 
     /// A majority of expelled nodes would answer from the old index until they are told.
-    pub fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
+    fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
         let restrictions = read::restrictions(&self.directory.local_view(), None)?;
         nodes.retain(|node| !restrictions.is_expelled(cell, node.node));
         Ok(nodes)

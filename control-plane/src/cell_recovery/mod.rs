@@ -4,6 +4,8 @@
 //! before it is served. The progress is stored in the cell. See `docs/internals/adr/0048-cell-recovery.md`.
 
 pub mod api;
+pub mod apply;
+pub mod command;
 pub mod controller;
 pub mod endpoints;
 mod plan;

@@ -8,7 +8,7 @@ use super::{
         backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
         fleet::{Fleet, Hold},
         generation::Generation,
-        gone::{ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
+        gone::{LastCheckpoint, ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
@@ -88,6 +88,7 @@ records! {
     StoredTombstone => "tombstone";
     V13;
     StoredRestrictions => "restrictions",
+    LastCheckpoint => "a checkpoint",
     WrittenOffCell => "written-off cell",
     TargetChanged => "time of the backup target",
     ScheduleChanged => "last stop of backups",

@@ -162,6 +162,11 @@ pub fn written_off_cell(cell: &CellId) -> Vec<u8> {
     format!("{WRITTEN_OFF_CELLS}{cell}").into()
 }
 
+/// Key of `super::record::gone::LastCheckpoint` in `META`.
+pub fn checkpoint(cell: &CellId) -> Vec<u8> {
+    format!("checkpoint/{cell}").into()
+}
+
 /// Key of an access key.
 pub fn key(key: &AccessKeyId) -> Vec<u8> {
     key.as_str().into()

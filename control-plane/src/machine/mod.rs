@@ -17,6 +17,7 @@ use crate::{
     },
     acme::{self, command::AcmeCommand},
     buckets,
+    cell_recovery::{self, command::RecordCheckpoint},
     cells::{
         self,
         apply::{life, replacements},
@@ -75,6 +76,7 @@ impl Machine for DirectoryMachine {
         match command::tag(command) {
             RestoreConfiguration::TAG => run(version, view, command, configuration::restore),
             MergeRestrictions::TAG => run(version, view, command, apply::restrictions::merge),
+            RecordCheckpoint::TAG => run(version, view, command, cell_recovery::apply::record_checkpoint),
             MoveCommand::TAG => run(version, view, command, moves::apply::run),
             HostCommand::TAG => run(version, view, command, hosts::apply::run),
             RolloutCommand::TAG => run(version, view, command, rollouts::apply::run),

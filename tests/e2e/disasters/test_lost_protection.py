@@ -1,8 +1,8 @@
 """A recovery loses the change with which a tenant had protected its data."""
 
 import pytest
-from support.disasters import back_up, fetch_restrictions, health
-from support.errors import DENIED
+from support.disasters import back_up, fetch_restrictions, health, lose
+from support.errors import DENIED, outcome
 from support.fleet import moment, one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, policy
@@ -119,3 +119,15 @@ def test_confirmed_deletions_are_paused_again_when_their_cancellation_arrives(fl
     [timers] = fleet.json("account", "timers", account.id)
     assert [paused["rules"] for paused in timers["paused_rules"]] == [["old"]]
     assert timers["paused_key_deletions"] == [f"KMS key {key}"]
+
+
+def test_version_that_has_lost_its_legal_hold_is_kept_until_the_recovery_is_confirmed(fleet, account):
+    account.bucket("data", lock=True)
+    version = {"Bucket": "data", "Key": "k"}
+    version["VersionId"] = account.s3.put_object(**version, Body=b"evidence")["VersionId"]
+
+    lose(fleet, account, lambda: account.s3.put_object_legal_hold(**version, LegalHold={"Status": "ON"}))
+
+    assert outcome(account.s3.delete_object, **version) == DENIED
+    fleet.run("account", "timers", account.id, "--confirm", "--bucket", "data")
+    account.s3.delete_object(**version)

@@ -120,3 +120,33 @@ def test_older_directory_reports_that_it_has_undone_a_write_off(fleet):
     fleet.run("cell", "write-off", "c1", "--yes")
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
     wait("the end of the report", lambda: fleet.json("control-plane", "recovery")["conflicts"] == [])
+
+
+@pytest.mark.release
+def test_restored_account_is_not_deleted_as_empty_while_its_cell_may_return(fleet, account):
+    back_up(fleet, account)
+    account.bucket("data")
+    home = account.cell()
+    write_off(fleet, home)
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    assert f"written-off cell {home}" in fleet.fails("account", "delete", account.id, "--yes")
+
+    fleet.run("cell", "write-off", home, "--discard-writes", "--yes")
+    fleet.run("account", "delete", account.id, "--yes")
+
+
+@pytest.mark.release
+def test_account_is_not_copied_into_a_cell_where_its_bucket_name_is_taken(fleet, account):
+    account.bucket("data")
+    home = account.cell()
+    machines = PoweredOffCell(fleet, home)
+    write_off(fleet, home)
+    neighbour = fleet.account("neighbour")
+    wait("the name", lambda: neighbour.s3.create_bucket(Bucket="data"))
+
+    with machines.powered_on():
+        wait("the advice", lambda: f"standby add {account.id}" in health(fleet))
+        refusal = fleet.fails("account", "standby", "add", account.id, "--to", neighbour.cell(), "--wait", 0)
+
+    assert "has taken the bucket name data" in refusal

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.disasters import back_up, fetch_restrictions, health, write_off
-from support.errors import DENIED, outcome
+from support.errors import DENIED, OK, outcome
 from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.identities import create_user
 from support.policies import allow, policy
@@ -26,12 +26,12 @@ def snapshot_disks(fleet, cell):
 
 
 def wait_until_observed(fleet, cell, objects):
-    """The controller of recoveries has seen a report that includes these objects."""
+    """The controller of checkpoints has seen a report that includes these objects."""
     steps = set()
 
     def has_run_twice():
         (node,) = fleet.json("control-plane", "jobs")
-        steps.update(job["last_step"] for job in node["jobs"]["jobs"] if job["job"] == "cell recoveries")
+        steps.update(job["last_step"] for job in node["jobs"]["jobs"] if job["job"] == "checkpoints")
         return len(steps) >= 3
 
     wait("the cell's report", lambda: fleet.objects(cell) == objects)
@@ -61,11 +61,14 @@ def test_rollback_is_reported_and_neither_revives_access_nor_breaks_backups(flee
     wait_until_observed(fleet, home, 2)
     assert "older disks" not in health(fleet)
 
+    fleet.nodes("kill", home)
+    fleet.control_plane("kill")
+    fleet.control_plane("start")
     roll_back_disks(fleet, home)
 
+    assert wait("the first answer", lambda: {outcome(user.s3.list_buckets)} & {OK, DENIED}) == {DENIED}
     wait("the report", lambda: "older disks" in health(fleet))
     assert "has a backup from" in fleet.run("cell", "recover", home, "--wait", DEADLINE_SECONDS).output
-    wait("the revocation", lambda: outcome(user.s3.list_buckets) == DENIED)
     bodies |= write(account, "later", 20)
     back_up(fleet, account)
     write_off(fleet, home)
@@ -75,21 +78,20 @@ def test_rollback_is_reported_and_neither_revives_access_nor_breaks_backups(flee
 
 @pytest.mark.release
 @one_cell
-@pytest.mark.parametrize("is_noticed", [True, False])
-def test_standby_keeps_the_writes_that_its_source_has_lost(fleet, account, bodies, is_noticed):
+@pytest.mark.parametrize("is_control_plane_down", [True, False])
+def test_standby_keeps_the_writes_that_its_source_has_lost(fleet, account, bodies, is_control_plane_down):
     fleet.standby(account)
     snapshot_disks(fleet, "c1")
     bodies |= write(account, "lost", 50)
     for cell in ("c1", "c3"):
         wait_until_observed(fleet, cell, len(bodies))
 
-    if is_noticed:
-        roll_back_disks(fleet, "c1")
-        wait("the report", lambda: "older disks" in health(fleet))
-    else:
+    if is_control_plane_down:
         fleet.control_plane("kill")
-        roll_back_disks(fleet, "c1")
+    roll_back_disks(fleet, "c1")
+    if is_control_plane_down:
         fleet.control_plane("start")
+    wait("the report", lambda: "older disks" in health(fleet))
 
     # The standby's own controller can find the difference before the recovery does.
     wait("the offer", lambda: "--to c3 --force" in health(fleet) + fleet.run("cell", "recover", "c1", check=False).output)

@@ -36,6 +36,8 @@ pub enum MoveError {
     Crowded,
     #[error("the account has not been checked since its cell was recovered")]
     Unchecked,
+    #[error("the node's index is older than the cell's last checkpoint")]
+    Outdated,
     #[error("a rewind of the account is running")]
     Rewinding,
     #[error(
@@ -101,6 +103,7 @@ impl From<MoveError> for Failure {
             MoveError::Get(_)
             | MoveError::Ticket(_)
             | MoveError::OlderNodes
+            | MoveError::Outdated
             | MoveError::OlderFormat(_)
             | MoveError::ClockBehind(_)
             | MoveError::NoDigest(_)

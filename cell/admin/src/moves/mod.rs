@@ -145,6 +145,9 @@ impl Moves {
         if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
+        if self.cell.index.gate().is_outdated() {
+            return encode::<()>(Err(MoveError::Outdated));
+        }
         self.dispatch(account, call).await
     }
 

@@ -2,7 +2,7 @@
 
 use super::{Decision, accounts, draft::Draft, feeds, moves, timers};
 use crate::{
-    cell_recovery::{self, KeptEpochs, RecoveryCommand, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{self, KeptEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedRecord},
     command::{Done, Refusal, SetAccount},
     keys::{self, within},
     residence::NOT_SERVED,
@@ -10,7 +10,7 @@ use crate::{
 use bulkhead_cell_limits::{RECOVERY_CHUNKS_KEPT, RECOVERY_EPOCHS_SKIPPED};
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::{IndexRecovery, Rollback, UncheckedAccount},
+    api::cell::{Checkpoint, IndexRecovery, UncheckedAccount},
 };
 use bulkhead_moves::{Order, Presence, backup, call::Terms};
 
@@ -20,8 +20,9 @@ pub(super) fn run(draft: &mut Draft<'_>, command: RecoveryCommand) -> Decision {
         (RecoveryCommand::Begin { at, expelled }, running) => {
             let last_change = running.map_or(draft.time(), |earlier| earlier.last_change);
             begin(draft, IndexRecovery { at, last_change, expelled, is_finished: false })?;
+            draft.put(keys::meta::checkpoint(), &LastCheckpoint::Recovered);
         }
-        (RecoveryCommand::BeginAfterRollback(rollback), _) => begin_after_rollback(draft, rollback)?,
+        (RecoveryCommand::Checkpoint(checkpoint), _) => write_checkpoint(draft, checkpoint)?,
         (_, None) => {}
         (RecoveryCommand::Resume { account, day_ms }, Some(_)) => resume(draft, *account, day_ms)?,
         (RecoveryCommand::Checked { account }, Some(_)) => draft.delete(keys::meta::unchecked(account)),
@@ -48,13 +49,21 @@ pub(super) fn admit(draft: &mut Draft<'_>, account: AccountId, order: Order) -> 
     Ok(())
 }
 
-fn begin_after_rollback(draft: &mut Draft<'_>, Rollback { at, last_change, after }: Rollback) -> Decision<()> {
-    if cell_recovery::latest(draft.view())?.map(|recovery| recovery.at) > after {
-        return Ok(());
+fn write_checkpoint(draft: &mut Draft<'_>, Checkpoint { previous, at }: Checkpoint) -> Decision<()> {
+    if let Some(last_change) = cell_recovery::outdated_checkpoint(draft.view(), previous)? {
+        begin_after_rollback(draft, at, last_change)?;
     }
 
+    // A request from an earlier leader of the control plane may arrive late.
+    if !matches!(draft.get(&keys::meta::checkpoint())?, Some(LastCheckpoint::At(own)) if own > at) {
+        draft.put(keys::meta::checkpoint(), &LastCheckpoint::At(at));
+    }
+    Ok(())
+}
+
+fn begin_after_rollback(draft: &mut Draft<'_>, at: Timestamp, last_change: Timestamp) -> Decision<()> {
     for account in begin(draft, IndexRecovery { at, last_change, expelled: Vec::new(), is_finished: false })? {
-        // The feed has reused the positions of the lost changes, so any copy may be newer.
+        // The feed may have reused the positions of the lost changes, so any copy may be newer.
         let row = keys::meta::unchecked(account);
         if let Some(UncheckedRecord(unchecked)) = draft.get(&row)? {
             draft.put(row, &UncheckedRecord(UncheckedAccount { feed_end: 0, followers: Vec::new(), ..unchecked }));

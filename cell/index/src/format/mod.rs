@@ -9,7 +9,7 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
         OutboxMessage, OwnFleet, RecordedOutcome,
     },
-    cell_recovery::{KeptEpochs, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
     coding::{CodedBlob, CodingUsage, Due},
     command::{Done, Refusal},
     digest::BucketDigest,
@@ -165,6 +165,7 @@ records! {
     Backlog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
     V15;
+    LastCheckpoint => "the last checkpoint",
     RecoveryRecord => "the cell's recovery",
     UncheckedRecord => "an unchecked account",
     KeptEpochs => "the epochs that a recovery keeps",

@@ -2,7 +2,7 @@
 
 use super::{Lines, blob};
 use crate::{
-    cell_recovery::{KeptEpochs, RecoveryCommand, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedRecord},
     command::{Command, Envelope},
     keys,
     manifest::Source,
@@ -13,7 +13,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, NodeId, Timestamp,
-    api::cell::{Activation, IndexRecovery, Rollback, UncheckedAccount},
+    api::cell::{Activation, Checkpoint, IndexRecovery, UncheckedAccount},
     restrictions::{Entry, Restrictions, Subject},
 };
 
@@ -23,6 +23,7 @@ fn format_15_has_the_bytes_it_was_released_with() {
     let at = Timestamp(3);
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let recovery = IndexRecovery { at, last_change: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
+    lines.add("Checkpoint", &LastCheckpoint::At(Timestamp(3)));
     lines.add("Recovery", &RecoveryRecord(recovery));
     let unchecked = UncheckedAccount { account, feed_end: 5, followers: vec!["a".into()], was_resident: true };
     lines.add("Unchecked", &UncheckedRecord(unchecked));
@@ -37,10 +38,7 @@ fn format_15_has_the_bytes_it_was_released_with() {
         ("Begin", RecoveryCommand::Begin { at, expelled: vec![NodeId(4)] }),
         ("Checked", RecoveryCommand::Checked { account }),
         ("Finish", RecoveryCommand::Finish),
-        (
-            "BeginAfterRollback",
-            RecoveryCommand::BeginAfterRollback(Rollback { at, last_change: Timestamp(2), after: Some(Timestamp(1)) }),
-        ),
+        ("Checkpoint", RecoveryCommand::Checkpoint(Checkpoint { previous: Timestamp(2), at })),
     ] {
         let command = Command::Recovery(command);
         lines

@@ -20,11 +20,12 @@
 //! | `25` | [`KeptEpochs`], likewise |
 //! | `26`, account | [`UncheckedRecord`], during a recovery |
 //! | `27`, account | see `super::restrictions` |
+//! | `28` | [`LastCheckpoint`], once the control plane has written one |
 
 use super::{Row, take_u64};
 use crate::{
     bookkeeping::{CellState, DeletedBucket, LifecyclePass, OwnFleet},
-    cell_recovery::{KeptEpochs, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
     encryption::RootKeys,
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
@@ -54,6 +55,7 @@ const PRIVATE_KEY: u8 = 0x22;
 const REPLICATION_JOB: u8 = 0x23;
 const RECOVERY: u8 = 0x24;
 const KEPT_EPOCHS: u8 = 0x25;
+const CHECKPOINT: u8 = 0x28;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
@@ -128,6 +130,10 @@ pub fn replication_job(account: AccountId) -> Row<LatestJob> {
 
 pub fn recovery() -> Row<RecoveryRecord> {
     Row::new(FAMILY, vec![RECOVERY])
+}
+
+pub fn checkpoint() -> Row<LastCheckpoint> {
+    Row::new(FAMILY, vec![CHECKPOINT])
 }
 
 pub fn kept_epochs() -> Row<KeptEpochs> {

@@ -140,6 +140,7 @@ impl Filter {
             | ItemKind::ObjectAcls
             | ItemKind::ObjectTags
             | ItemKind::ObjectProtection
+            | ItemKind::ObjectLocks
             | ItemKind::LateRevocation
             | ItemKind::KeyDeletion => None,
         };

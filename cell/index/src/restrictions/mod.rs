@@ -96,6 +96,8 @@ pub enum ItemKind {
     Logging,
     /// An access key that worked for a while after it was revoked or restricted. This kind is only reported too.
     LateRevocation,
+    /// Any version in a bucket may have lost its lock, so none can be deleted. Accompanies `ObjectProtection`.
+    ObjectLocks,
 }
 
 impl Item {

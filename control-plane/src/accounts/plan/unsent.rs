@@ -3,7 +3,11 @@
 use crate::{
     accounts::plan::lost_changes::may_be_ahead,
     context::Context,
-    directory::{command::Refusal, read, record::moves::Phase},
+    directory::{
+        command::Refusal,
+        read,
+        record::{gone::Rescue, moves::Phase},
+    },
     http::error::Failure,
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion, restrictions::Subject};
@@ -19,6 +23,13 @@ pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Fai
         )));
     }
 
+    if let Some(cell) = unsaved_written_off_cell(&cx.directory.view().await?, account)? {
+        return Err(Failure::conflict(format!(
+            "the written-off cell {cell} may have writes of account {account}, which would be saved if it returned; \
+             add --purge to give them up"
+        )));
+    }
+
     let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();
     // If the cell does not answer now, its own refusal protects the versions.
     if has_failed_over && page(cx, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
@@ -28,6 +39,20 @@ pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Fai
         )));
     }
     Ok(())
+}
+
+/// A cell that has lost changes of the account, and whose writes have been neither saved nor given up.
+fn unsaved_written_off_cell(view: &dyn Reader, account: AccountId) -> Result<Option<CellId>, StoreError> {
+    let mut cells = Vec::from_iter(read::written_off(view, account)?.map(|record| record.cell));
+    for subject in read::restrictions(view, Some(account))?.imposed() {
+        if let Subject::LostChanges { cell, .. } = subject {
+            cells.extend(cell.clone());
+        }
+    }
+
+    let mut unsaved = read::written_off_cells(view)?;
+    unsaved.retain(|(cell, record)| cells.contains(cell) && !matches!(record.rescue, Rescue::Saved | Rescue::Ended));
+    Ok(unsaved.pop().map(|(cell, _)| cell))
 }
 
 /// A deposed cell, or one whose copy may have writes that the account has lost.

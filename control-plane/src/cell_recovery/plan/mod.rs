@@ -3,5 +3,4 @@
 pub mod accounts;
 mod copies;
 pub mod expelled;
-pub mod rollback;
 pub mod survivors;

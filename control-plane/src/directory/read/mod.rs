@@ -13,13 +13,13 @@ use super::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
-        gone::{StoredRestrictions, WrittenOff, WrittenOffCell},
+        gone::{LastCheckpoint, StoredRestrictions, WrittenOff, WrittenOffCell},
         lost_node::LostNode,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId, restrictions::Restrictions};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restrictions};
 use bulkhead_replica::{Family, Reader, StoreError};
 
 pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -289,6 +289,13 @@ pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
 pub fn restrictions(view: &dyn Reader, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
     let stored = get(view, keys::META, &keys::restrictions(account))?;
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
+}
+
+/// Zero if the cell has no checkpoint yet.
+pub fn checkpoint(view: &dyn Reader, id: &CellId) -> Result<Timestamp, StoreError> {
+    let created = cell(view, id)?.map(|record| record.created);
+    let stored: Option<LastCheckpoint> = get(view, keys::META, &keys::checkpoint(id))?;
+    Ok(stored.filter(|last| Some(last.created) == created).map(|last| last.at).unwrap_or_default())
 }
 
 pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {

@@ -48,3 +48,11 @@ pub enum Rescue {
     /// The accounts have all of the writes, unless they lose them again.
     Saved,
 }
+
+/// The last checkpoint that a cell is known to have committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastCheckpoint {
+    /// Distinguishes the cell from a later one with its name.
+    pub created: Timestamp,
+    pub at: Timestamp,
+}

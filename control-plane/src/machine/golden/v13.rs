@@ -3,9 +3,10 @@
 use super::{Lines, account, cell};
 use crate::{
     accounts::command::MergeRestrictions,
+    cell_recovery::command::RecordCheckpoint,
     directory::record::{
         backups::{ScheduleChanged, TargetChanged},
-        gone::{Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
+        gone::{LastCheckpoint, Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
@@ -51,5 +52,7 @@ fn version_13_has_the_bytes_it_was_released_with() {
     lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
     lines.add("ScheduleChanged", &ScheduleChanged(Timestamp(3)));
     lines.command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });
+    lines.add("LastCheckpoint", &LastCheckpoint { created: Timestamp(2), at: Timestamp(3) });
+    lines.command("RecordCheckpoint", RecordCheckpoint { cell: cell(), created: Timestamp(2), at: Timestamp(3) });
     lines.assert_pinned(include_str!("v13.txt"));
 }

@@ -89,7 +89,8 @@ async fn look_up(
         Process::Router { admin } => (reported >= since).then_some(admin),
         Process::Node { .. } | Process::ControlPlane { .. } => None,
     });
-    Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.run(&publisher.table(), true) }))
+    let checkpoint = read::checkpoint(&cx.directory.local_view(), &lookup.cell)?;
+    Ok(Json(CellRoutes { routers: routers.collect(), checkpoint, ..lookup.run(&publisher.table(), true) }))
 }
 
 #[derive(Deserialize)]

@@ -11,7 +11,7 @@
 //! | `DELETE /admin/v1/recovery/expel` | – | `204`; the node forgets its own expulsion |
 //! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`HeldRestrictions`]`]` from the node's own index |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
-//! | `POST /admin/v1/recovery/rollback` | [`Rollback`] | `204`; idempotent |
+//! | `PUT /admin/v1/recovery/checkpoint` | [`Checkpoint`] | `204`; idempotent |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
 //! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
 //! | `PUT /admin/v1/recovery/accounts/{account}` | [`AccountDocument`] | `204`; serves the account again |
@@ -91,7 +91,7 @@ pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANS
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
-pub use recovery::{IndexAtStart, IndexCopy, IndexRecovery, LogEnd, RecoverIndex, Rollback, UncheckedAccount};
+pub use recovery::{Checkpoint, IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
 pub use restrictions::{Activation, HeldRestrictions, PendingAccounts, ReplicaLoss, ResendReplicas};
 pub use rewind::{
     AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,

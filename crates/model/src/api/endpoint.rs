@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::NodeRoute};
+use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, Timestamp, routing::NodeRoute};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -54,6 +54,9 @@ pub struct CellRoutes {
     pub nodes: Vec<NodeRoute>,
     /// The admin addresses of the routers that have reported recently. Only the control plane lists them.
     pub routers: Vec<SocketAddr>,
+    /// The last checkpoint that the cell has committed. Only the control plane knows it.
+    #[serde(default)]
+    pub checkpoint: Timestamp,
 }
 
 impl RouteLookup {
@@ -65,6 +68,6 @@ impl RouteLookup {
             .map(|(account, home)| (account, home.map(|home| home.epoch)))
             .collect();
         let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
-        CellRoutes { version: table.version, is_current, elsewhere, nodes, routers: Vec::new() }
+        CellRoutes { version: table.version, is_current, elsewhere, nodes, ..CellRoutes::default() }
     }
 }

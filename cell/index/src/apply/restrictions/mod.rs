@@ -143,7 +143,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
             pause_deliveries(draft, &rows)?;
         }
     }
-    Ok(objects::restrict(draft, account, &new)?)
+    objects::restrict(draft, account, &new)
 }
 
 /// Whether another copy has dropped entries that `own` lacks. The last of them was imposed at `until`.
@@ -308,7 +308,12 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
 
     for item in restrictions::paused(draft.view(), account)? {
         let row = ItemRow::of(draft, account, item.clone())?;
-        if !item.is_object_access() && !item.is_unsent() && row.map_or(bucket.is_none(), |row| is_selected(&row)) {
+        let is_protection = matches!(item.kind, ItemKind::ObjectProtection | ItemKind::ObjectLocks);
+        let is_confirmed = match row {
+            Some(row) => is_selected(&row),
+            None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
+        };
+        if is_confirmed && !item.is_object_access() && !item.is_unsent() {
             draft.delete(keys::restrictions::paused(account, &item));
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{inherit_denials, update};
 use crate::{
-    apply::{draft::Draft, moves},
+    apply::{Decision, draft::Draft, moves, timers},
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
@@ -148,8 +148,18 @@ pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: T
 }
 
 /// Applies restrictions that the account's objects do not reflect.
-pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
-    pause(draft, account, affected(draft, account, new)?)
+pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
+    let items = affected(draft, account, new)?;
+    for item in items.iter().filter(|item| item.kind == ItemKind::ObjectProtection) {
+        if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?
+            && bucket.owner == account
+            && bucket.mode.object_lock.is_some()
+        {
+            pause(draft, account, vec![Item::new(ItemKind::ObjectLocks, &item.name)])?;
+            timers::pause_rules_of(draft, bucket.id)?;
+        }
+    }
+    Ok(pause(draft, account, items)?)
 }
 
 fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Vec<Item>, StoreError> {
@@ -163,7 +173,10 @@ fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) 
             items.push(Item::new(ItemKind::ObjectProtection, bucket));
         } else if *subject == Subject::Forgotten {
             for (bucket, _) in copy::buckets(draft.view(), account)? {
-                items.extend([ItemKind::ObjectAcls, ItemKind::ObjectTags].map(|kind| Item::new(kind, &bucket)));
+                items.extend(
+                    [ItemKind::ObjectAcls, ItemKind::ObjectTags, ItemKind::ObjectProtection]
+                        .map(|kind| Item::new(kind, &bucket)),
+                );
             }
         }
     }

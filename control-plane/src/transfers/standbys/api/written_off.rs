@@ -13,7 +13,10 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
-use bulkhead_moves::Presence;
+use bulkhead_moves::{
+    Presence,
+    call::{Call, Holdings},
+};
 
 pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
     cx.relies_on_directory().await?;
@@ -30,7 +33,17 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
     };
     restrictions::collect(&cx.directory, &cx.cells, account, &source.cell).await?;
 
+    let holdings: Holdings = source.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
     let view = cx.directory.view().await?;
+    for (name, _) in &holdings.buckets {
+        if let Some(bucket) = read::bucket(&view, name)?.filter(|bucket| bucket.account != account)
+            && read::account(&view, bucket.account)?.is_some_and(|owner| owner.cell == cell)
+        {
+            let owner = bucket.account;
+            let why = format!("account {owner} in cell {cell} has taken the bucket name {name}; select another cell");
+            return Err(refused(account, why));
+        }
+    }
 
     if read::moves::copy(&view, account, &cell)?.is_some_and(|copy| copy.phase().is_some() && copy.began >= epoch) {
         return Ok(());

@@ -22,26 +22,14 @@ pub struct IndexCopy {
     pub is_damaged: bool,
     /// A leader needs a majority of each set. There are two while the voters change.
     pub voters: Vec<Vec<NodeId>>,
-    /// `None` if the node's process started without a log.
-    pub at_start: Option<IndexAtStart>,
-    #[serde(default)]
-    pub uptime_ms: u64,
 }
 
-/// A node's index as its process found it.
+/// A time that the control plane stores first in a cell, and then in the directory. A cell that lacks the `previous`
+/// one was started from older disks, and begins its recovery. Stored in the log: the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IndexAtStart {
-    pub log_end: u64,
-    pub last_change: Timestamp,
-}
-
-/// Begins the recovery of a cell that has started from older disks. Stored in the log: the format is frozen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rollback {
+pub struct Checkpoint {
+    pub previous: Timestamp,
     pub at: Timestamp,
-    pub last_change: Timestamp,
-    /// The cell's last recovery before the rollback. The request has no effect if there has been a later one.
-    pub after: Option<Timestamp>,
 }
 
 /// Makes the node's index that of the cell.
@@ -60,7 +48,7 @@ pub struct IndexRecovery {
     pub at: Timestamp,
     /// Later changes may be missing.
     pub last_change: Timestamp,
-    /// Empty after a [`Rollback`].
+    /// Empty if a [`Checkpoint`] has begun the recovery.
     pub expelled: Vec<NodeId>,
     /// The control plane has checked all accounts.
     pub is_finished: bool,

@@ -97,10 +97,12 @@ impl Feature for Disks {
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let servers = servers(fleet).await;
-        for server in &servers {
-            reopen_working_disks(fleet, server).await?;
-        }
         let mut result = Ok(());
+        for server in &servers {
+            if !reopen_working_disks(fleet, server).await? {
+                result = Err(format!("a blank disk of {} is not in service yet", server.name));
+            }
+        }
         for server in &servers {
             let defective: Vec<_> = (0..server.bays.count()).filter(|bay| server.bays.defect(*bay).is_some()).collect();
             if !defective.is_empty() {
@@ -201,17 +203,20 @@ async fn bays_in_service(server: &Server) -> Result<Vec<usize>, String> {
 }
 
 /// Puts blank disks into service, and retries those that had errors. Hung and unmounted disks must return by themselves.
-async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<(), String> {
+/// Returns false if a blank disk was refused, for example because the node has not noticed the old one's failure yet.
+async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<bool, String> {
+    let mut are_replaced = true;
     for (bay, disk) in list(server).await?.into_iter().filter(|(bay, _)| server.bays.defect(*bay).is_none()) {
         let arguments = format!("{} {}", server.name, mount_point(bay).display());
         if server.bays.is_blank(bay) {
             let lost = if exemptions::has_damage(&fleet.history()) { "--lost" } else { "" };
-            fleet.command(REPLACE, None, format!("disk replace {arguments} {lost} --yes")).await;
+            let line = format!("disk replace {arguments} {lost} --yes");
+            are_replaced &= fleet.command(REPLACE, None, line).await.is_done();
         } else if matches!(disk.state, NodeDiskState::Failed | NodeDiskState::Suspect) {
             fleet.command("retry-disk", None, format!("disk add {arguments}")).await;
         }
     }
-    Ok(())
+    Ok(are_replaced)
 }
 
 /// Checks that the node rebuilds the chunks of defective disks by itself, and that `health` still reports the disks.

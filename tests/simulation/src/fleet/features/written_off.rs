@@ -1,6 +1,6 @@
 //! The machines of a written-off cell turn out to be intact, and boot. Their writes are saved.
 
-use super::{Feature, Rule, standbys};
+use super::{Feature, Rule, cells, standbys};
 use crate::{
     fleet::{
         audit,
@@ -71,7 +71,7 @@ async fn bring_back(fleet: &Fleet, account: usize) -> Result<(), String> {
         return Ok(());
     }
 
-    let mut refusals = String::new();
+    let mut refusals = Vec::new();
     for Cell { cell, .. } in fleet.read::<Vec<Cell>>("cell list").await {
         let added = fleet.execute(&format!("account standby add {id} --to {cell} --wait 30")).await;
         // The command also fails if it has copied everything but damaged objects.
@@ -84,7 +84,11 @@ async fn bring_back(fleet: &Fleet, account: usize) -> Result<(), String> {
             fleet.count(BROUGHT_BACK.into());
             return Ok(());
         }
-        refusals += &added.text;
+        refusals.push(added.text);
     }
-    Err(refusals)
+
+    if refusals.iter().all(|why| why.contains("out of service") || why.contains("not an allowed region")) {
+        cells::stamp(fleet, fleet.provisioner.next_cell()).await;
+    }
+    Err(refusals.join("; "))
 }

@@ -1,10 +1,12 @@
-//! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return. Also starts the
-//! recovery of a cell whose disks were rolled back.
+//! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return.
+
+mod checkpoints;
+
+pub use checkpoints::WriteCheckpoints;
 
 use super::plan::{
     accounts::{self, CheckError, Verdict},
     expelled,
-    rollback::{self, LogPosition},
 };
 use crate::{
     cell_client::summary::CellReport,
@@ -24,18 +26,11 @@ pub struct FinishCellRecoveries {
     cx: Context,
     /// For each expelled node, the log position up to which its revocations have been imported.
     imported: BTreeMap<(CellId, NodeId), u64>,
-    positions: BTreeMap<CellId, LogPosition>,
 }
 
 impl FinishCellRecoveries {
     pub fn new(cx: Context) -> Self {
-        Self { cx, imported: BTreeMap::new(), positions: BTreeMap::new() }
-    }
-
-    async fn detect_rollback(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
-        let position = rollback::check(&self.cx, id, cell, report, self.positions.get(id).copied()).await?;
-        self.positions.extend(position.map(|position| (id.clone(), position)));
-        Ok(())
+        Self { cx, imported: BTreeMap::new() }
     }
 
     async fn handle_expelled(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
@@ -62,7 +57,6 @@ impl Job for FinishCellRecoveries {
         self.imported.retain(|(id, expelled), _| {
             cells.get(id).is_some_and(|cell| cell.nodes.iter().any(|node| node.node == *expelled))
         });
-        self.positions.retain(|id, _| cells.contains_key(id));
 
         let mut result = Ok(());
         for (id, cell) in cells.iter().filter(|(_, record)| cell::runs(&record.state)) {
@@ -70,7 +64,6 @@ impl Job for FinishCellRecoveries {
             let recorded = expelled::record(&self.cx, id, &report).await.map_err(CheckError::from);
             let may_check = recorded.is_ok();
             result = result.and(recorded).and(self.handle_expelled(id, cell, &report).boxed().await);
-            result = result.and(self.detect_rollback(id, cell, &report).boxed().await);
 
             if let Some(recovery) = report.recovery().filter(|recovery| may_check && !recovery.is_finished) {
                 result = result.and(check_accounts(&self.cx, id, recovery).boxed().await);
@@ -83,11 +76,6 @@ impl Job for FinishCellRecoveries {
 impl Controller for FinishCellRecoveries {
     /// The directory's own recovery waits for this one.
     const RUNS_ON_HOLD: bool = true;
-
-    /// Another leader may have replaced the voters meanwhile.
-    fn begin_term(&mut self) {
-        self.positions.clear();
-    }
 }
 
 async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), CheckError> {

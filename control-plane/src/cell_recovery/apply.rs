@@ -1,0 +1,17 @@
+//! Stores the last checkpoint of each cell.
+
+use super::command::RecordCheckpoint;
+use crate::directory::{
+    change_set::{ChangeSet, Decision},
+    command::Done,
+    keys,
+    record::gone::LastCheckpoint,
+};
+
+pub fn record_checkpoint(
+    set: &mut ChangeSet<'_>,
+    RecordCheckpoint { cell, created, at }: RecordCheckpoint,
+) -> Decision {
+    set.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { created, at });
+    Ok(Done::Ok)
+}

@@ -1,0 +1,82 @@
+//! Writes [checkpoints](Checkpoint), which reveal that a cell was started from older snapshots of its disks.
+
+use crate::{
+    cell_recovery::command::RecordCheckpoint,
+    context::{
+        Context,
+        rounds::{PerCell, Round},
+    },
+    directory::{DirectoryError, format::V13, read, rules::cell},
+    limits::CHECKPOINT_SPACING,
+};
+use bulkhead_model::{CellId, Timestamp, api::cell::Checkpoint};
+use futures::FutureExt as _;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+pub struct WriteCheckpoints {
+    cx: Context,
+    attempts: BTreeMap<CellId, Attempt>,
+}
+
+/// The state of a cell's log before its last checkpoint.
+struct Attempt {
+    at: Instant,
+    term: u64,
+    applied: u64,
+}
+
+impl WriteCheckpoints {
+    pub fn new(cx: Context) -> Self {
+        Self { cx, attempts: BTreeMap::new() }
+    }
+}
+
+impl PerCell for WriteCheckpoints {
+    const NAME: &'static str = "checkpoints";
+    const RUNS_ON_HOLD: bool = true;
+
+    fn round(&mut self) -> Result<Round, DirectoryError> {
+        let mut round = Round::new();
+        if self.cx.directory.replica().version() < V13 {
+            return Ok(round);
+        }
+
+        let cells = self.cx.directory.local_cells()?;
+        self.attempts.retain(|id, _| cells.contains_key(id));
+        let interval = CHECKPOINT_SPACING.saturating_mul(u32::try_from(cells.len()).unwrap_or(u32::MAX));
+
+        for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+            let Some(report) = self.cx.watch.report(id) else { continue };
+            let serving = report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.serves == Some(true));
+            let Some(newest) = serving.max_by_key(|node| node.applied) else {
+                self.attempts.remove(id);
+                continue;
+            };
+
+            let is_due = self.attempts.get(id).is_none_or(|last| {
+                let may_have_restarted = newest.term != last.term || newest.applied < last.applied;
+                let has_only_checkpoint = newest.applied == last.applied + 1;
+                may_have_restarted || !has_only_checkpoint && report.asked >= last.at + interval
+            });
+            if is_due {
+                let attempt = Attempt { at: self.cx.env.clock.now(), term: newest.term, applied: newest.applied };
+                self.attempts.insert(id.clone(), attempt);
+                round.push((id.clone(), write(self.cx.clone(), id.clone(), record.created).boxed()));
+            }
+        }
+        Ok(round)
+    }
+}
+
+async fn write(cx: Context, cell: CellId, created: Timestamp) -> Result<(), DirectoryError> {
+    let previous = read::checkpoint(&cx.directory.local_view(), &cell)?;
+    let at = cx.env.clock.wall().max(Timestamp(previous.0 + 1));
+
+    match cx.cells.write_checkpoint(&cell, &Checkpoint { previous, at }).await {
+        Ok(true) => drop(cx.directory.propose(RecordCheckpoint { cell, created, at }).await?),
+        Ok(false) => {}
+        Err(error) => tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry"),
+    }
+    Ok(())
+}
