@@ -78,6 +78,7 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     timers.paused_key_deletions = of_kind(ItemKind::KeyDeletion);
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
     timers.outdated_protection = of_kind(ItemKind::ObjectProtection);
+    timers.outdated_protection.append(&mut of_kind(ItemKind::ForgottenDenials));
     timers.paused_object_access.sort();
     timers.paused_deliveries.sort();
     timers.withdrawn_access.sort();
@@ -91,6 +92,10 @@ fn describe(item: &Item) -> String {
             return format!("KMS key {}", NamedKeyId(item.name[..].try_into().unwrap_or_default()));
         }
         ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
+        ItemKind::ForgottenDenials => {
+            return "all policies (Deny statements may be missing, because there were too many changes to record)"
+                .into();
+        }
         ItemKind::Alias => "KMS",
         ItemKind::AccessKey | ItemKind::LateRevocation => "access key",
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",

@@ -192,14 +192,14 @@ fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> S
     if let Some(table) = resources(all, names, |timers| &timers.paused_object_access) {
         text.push_str(&format!(
             "These grant no access, because the tenant's latest changes to some of them were undone:\n{table}\
-             Their buckets are not replicated meanwhile. Once the tenant has repeated the latest changes of ACLs, \
-             tags and legal holds, run `{confirm} --object-access`.\n"
+             Their buckets are not replicated meanwhile, and no object expires by its tags. Once the tenant has \
+             repeated the latest changes of ACLs, tags and legal holds, run `{confirm} --object-access`.\n"
         ));
     }
     if let Some(table) = resources(all, names, |timers| &timers.outdated_protection) {
         text.push_str(&format!(
-            "Objects in these buckets may lack their latest KMS key, retention or legal hold:\n{table}\
-             Have the tenant check those and the bucket's default encryption, then run `{confirm}`. Until then, \
+            "These resources or their objects may lack their latest KMS key, lock or other protection:\n{table}\
+             Have the tenant check them and each bucket's default encryption, then run `{confirm}`. Until then, \
              versions that may have lost a lock cannot be deleted.\n"
         ));
     }

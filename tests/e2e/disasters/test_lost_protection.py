@@ -131,3 +131,40 @@ def test_version_that_has_lost_its_legal_hold_is_kept_until_the_recovery_is_conf
     assert outcome(account.s3.delete_object, **version) == DENIED
     fleet.run("account", "timers", account.id, "--confirm", "--bucket", "data")
     account.s3.delete_object(**version)
+
+
+def test_object_does_not_expire_by_a_tag_that_a_rewind_has_brought_back(fleet, account):
+    account.bucket("data")
+    filters = [{"Tag": {"Key": "scratch", "Value": "yes"}}, {"Prefix": "later"}]
+    rules = [{"Status": "Enabled", "Filter": one, "Expiration": {"Days": 1}} for one in filters]
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": rules})
+    account.s3.put_object(Bucket="data", Key="k", Body=b"body", Tagging="scratch=yes")
+    lose(fleet, account, lambda: account.s3.delete_object_tagging(Bucket="data", Key="k"), "rewind")
+
+    account.s3.put_object(Bucket="data", Key="later")
+    fleet.run("setting", "set", "cell.lifecycle-day-seconds", 1, "--expected-version", 0, "--bake-seconds", 0)
+    wait("the other rule", lambda: read(account.s3, "data", "later") == "NoSuchKey")
+
+    assert read(account.s3, "data", "k") == b"body"
+    fleet.run("account", "timers", account.id, "--confirm", "--object-access")
+    wait("the expiry", lambda: read(account.s3, "data", "k") == "NoSuchKey")
+
+
+def test_message_that_an_unsent_retention_period_would_have_kept_is_saved(fleet, account):
+    sqs = account.client("sqs")
+    fleet.standby(account)
+    url = sqs.create_queue(QueueName="jobs", Attributes={"MessageRetentionPeriod": "60"})["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody="job")
+    longer = {"MessageRetentionPeriod": "86400"}
+
+    def count():
+        attributes = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+        return int(attributes["ApproximateNumberOfMessages"])
+
+    moment()
+    fail_over_unnoticed(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=url, Attributes=longer))
+    wait("the expiry", lambda: count() == 0)
+
+    bring_back_first_cell(fleet)
+
+    assert count() == 1

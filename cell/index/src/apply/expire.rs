@@ -16,9 +16,11 @@ use crate::{
     keys,
     lifecycle::{Lifecycle, Subject},
     record::{BucketId, Object},
+    restrictions::{ItemKind, is_paused_in},
     version::{VersionId, VersionName},
 };
 use bulkhead_cell_limits::DELETE_COMMAND_KEYS_MAX;
+use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items: Vec<Expired>) -> Decision {
     let (count, max) = (items.len(), DELETE_COMMAND_KEYS_MAX);
@@ -32,9 +34,15 @@ pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items:
     }
     let rules = draft.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
     let Some(rules) = rules else { return Ok(Done::Expired(vec![ExpiredItem::Changed; count])) };
+
+    // A recovery may have brought back a tag that the tenant had removed in order to keep the object.
+    let are_tags_paused = is_paused_in(draft.view(), bucket, ItemKind::ObjectTags)?;
+    let by_tag = rules.rules.iter().filter(|rule| are_tags_paused && !rule.filter.tags.is_empty());
+    let waiting = Lifecycle { rules: by_tag.cloned().collect(), paused: BTreeSet::new(), ..rules };
+
     let mut outcomes = Vec::with_capacity(count);
     for item in items {
-        outcomes.push(match expire(draft, bucket, &rules, &item) {
+        outcomes.push(match expire(draft, bucket, &rules, &waiting, &item) {
             Ok(Some(freed)) => ExpiredItem::Done { freed },
             Ok(None) | Err(Stop::Refused(Refusal::NoSuchUpload)) => ExpiredItem::Changed,
             Err(Stop::Refused(Refusal::Locked { .. })) => ExpiredItem::Locked,
@@ -44,12 +52,21 @@ pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items:
     Ok(Done::Expired(outcomes))
 }
 
-/// Deletes an item. Returns the bytes that this frees; `None` when the item is no longer what the rule was applied to.
-fn expire(draft: &mut Draft<'_>, bucket: BucketId, rules: &Lifecycle, item: &Expired) -> Decision<Option<u64>> {
+/// Deletes an item. Returns the bytes that this frees; `None` when the item is no longer what the rule was applied to,
+/// or one of the `waiting` rules selects it.
+fn expire(
+    draft: &mut Draft<'_>,
+    bucket: BucketId,
+    rules: &Lifecycle,
+    waiting: &Lifecycle,
+    item: &Expired,
+) -> Decision<Option<u64>> {
     let selects = |key: &str, object: &Object, is_current| {
         let subject = Subject { key, len: object.len, tags: &object.marks.tags };
         // As in S3, a version stays until it is replicated.
-        rules.still_selects(&subject, is_current) && !object.replication.is_some_and(|status| status.waits())
+        rules.still_selects(&subject, is_current)
+            && !waiting.still_selects(&subject, is_current)
+            && !object.replication.is_some_and(|status| status.waits())
     };
     let state = usage::bucket(draft, bucket)?;
     match item {

@@ -141,6 +141,7 @@ impl Filter {
             | ItemKind::ObjectTags
             | ItemKind::ObjectProtection
             | ItemKind::ObjectLocks
+            | ItemKind::ForgottenDenials
             | ItemKind::LateRevocation
             | ItemKind::KeyDeletion => None,
         };

@@ -56,8 +56,10 @@ pub struct StoredRestriction {
 }
 
 impl StoredRestriction {
-    pub fn is_change_of_versioning(&self) -> bool {
-        attributes::key(&self.subject, attributes::VERSIONING).is_some()
+    /// Whether a cell that lacks this entry may drop versions or messages that it should have kept.
+    pub fn affects_retention(&self) -> bool {
+        let settings = [attributes::VERSIONING, attributes::MESSAGE_RETENTION];
+        settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }
 
@@ -98,6 +100,8 @@ pub enum ItemKind {
     LateRevocation,
     /// Any version in a bucket may have lost its lock, so none can be deleted. Accompanies `ObjectProtection`.
     ObjectLocks,
+    /// The account's record has dropped entries, so any policy may lack a `Deny` statement. This kind is only reported.
+    ForgottenDenials,
 }
 
 impl Item {

@@ -113,8 +113,8 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
             if places.len() + messages.numbers.len() >= UNSENT_PER_CALL {
                 break 'entries;
             }
-            // The new cell may have overwritten older versions, which this one has kept.
-            if changes_versioning(row)? {
+            // The new cell may have overwritten versions or expired messages that this one has kept.
+            if affects_retention(row)? {
                 return Ok((places, Some(Search::ALL)));
             }
             places.extend(written(row)?.filter(|place| !entry.is_relocation && !is_displaced(entry, row, place)));
@@ -131,11 +131,11 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
     Ok((places, (!entries.is_empty()).then_some(next)))
 }
 
-fn changes_versioning(row: &RowChange) -> Result<bool, MoveError> {
+fn affects_retention(row: &RowChange) -> Result<bool, MoveError> {
     let is_restriction =
         row.family == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
     let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
-    Ok(format::decode::<StoredRestriction>(value)?.is_change_of_versioning())
+    Ok(format::decode::<StoredRestriction>(value)?.affects_retention())
 }
 
 /// Whether the row only records that a version became noncurrent, which is not a new write.

@@ -141,9 +141,15 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         restrict_rows(draft, &rows, filter)?;
         if new.get(&Subject::Forgotten).is_some() {
             pause_deliveries(draft, &rows)?;
+            report_forgotten_denials(draft, account);
         }
     }
     objects::restrict(draft, account, &new)
+}
+
+fn report_forgotten_denials(draft: &mut Draft<'_>, account: AccountId) {
+    let item = Item::new(ItemKind::ForgottenDenials, "");
+    draft.put(keys::restrictions::paused(account, &item), &Paused(item));
 }
 
 /// Whether another copy has dropped entries that `own` lacks. The last of them was imposed at `until`.

@@ -71,7 +71,7 @@ impl ItemRow {
             let key = [accounts::of_kind(*tag, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
-        if matches!(item.kind, ItemKind::KeyDeletion | ItemKind::LateRevocation) {
+        if matches!(item.kind, ItemKind::KeyDeletion | ItemKind::LateRevocation | ItemKind::ForgottenDenials) {
             return Ok(None);
         }
         if item.kind == ItemKind::AccessKey {

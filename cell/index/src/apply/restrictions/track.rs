@@ -1,7 +1,7 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    filter_for, pause_deliveries, restrict_rows,
+    filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
     rows::{ItemRow, account_of},
     tags::{drop_labels, newly_tested_tags},
     update,
@@ -163,9 +163,25 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
 
 fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
     let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let since = restrictions::since(draft.view(), account, rewind.target.at)?;
+    let mut since = restrictions::since(draft.view(), account, rewind.target.at)?;
+    if since.get(&Subject::Forgotten).is_some() {
+        present_denials(draft, rows)?.for_each(|denial| since.impose(denial, draft.time()));
+        // Those of deleted resources are unknown.
+        report_forgotten_denials(draft, account);
+    }
+
     restrict_rows(draft, rows, filter_for(draft, account, &since)?)?;
     pause_deliveries(draft, rows)
+}
+
+/// The denials that the rows had before the command.
+fn present_denials(draft: &Draft<'_>, rows: &[ItemRow]) -> Result<impl Iterator<Item = Subject> + use<>, StoreError> {
+    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
+    let mut present = Filter::default();
+    for ItemRow { account, item, family, key } in rows {
+        present.apply(&unchanged, *account, item, draft.stored(*family, key)?)?;
+    }
+    Ok(present.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. })))
 }
 
 fn changed_keys(draft: &Draft<'_>) -> Result<Changes, StoreError> {
