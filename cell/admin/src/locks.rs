@@ -14,6 +14,8 @@ use axum::{
 };
 use bulkhead_cell_index::{
     list::lockable::{self, Place},
+    residence,
+    restrictions::{self, ItemKind},
     version::{Marks, Retention, RetentionMode},
     view::IndexView,
 };
@@ -22,6 +24,7 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{AccountLocks, FindLocks},
 };
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Reader, StoreError};
 
 pub(super) async fn find(
@@ -45,7 +48,28 @@ fn search<R: Reader>(
 ) -> Result<AccountLocks, StoreError> {
     let (now, mut found) = (view.time()?, AccountLocks::default());
     let next = lockable::walk(view, account, after, max, |object| add(&mut found, &object.marks, now))?;
+    if after.is_none() {
+        found.legal_holds = found.legal_holds.max(versions_with_unknown_locks(view, account)?);
+    }
     Ok(AccountLocks { next: next.as_ref().map(Place::show), ..found })
+}
+
+/// Counts the versions that may have lost a lock in a recovery. Only the account's own cell can confirm them.
+fn versions_with_unknown_locks<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
+    if !matches!(residence::of(view.reader(), account)?.presence, Presence::Serving { .. }) {
+        return Ok(0);
+    }
+
+    let mut count = 0;
+    for item in restrictions::paused(view.reader(), account)? {
+        if item.kind == ItemKind::ObjectLocks
+            && let Some(bucket) = view.bucket(&String::from_utf8_lossy(&item.name))?
+            && bucket.owner == account
+        {
+            count += view.bucket_state(bucket.id)?.map_or(0, |state| state.usage.objects);
+        }
+    }
+    Ok(count)
 }
 
 fn add(found: &mut AccountLocks, marks: &Marks, now: Timestamp) {

@@ -93,8 +93,7 @@ fn describe(item: &Item) -> String {
         }
         ItemKind::Queue if item.is_webhook() => return name.replace('/', " subscription "),
         ItemKind::ForgottenDenials => {
-            return "all policies (Deny statements may be missing, because there were too many changes to record)"
-                .into();
+            return "whole account (too many changes to record: versioning and Deny statements may be missing)".into();
         }
         ItemKind::Alias => "KMS",
         ItemKind::AccessKey | ItemKind::LateRevocation => "access key",

@@ -10,6 +10,7 @@
 //!
 //! A failure of the endpoint never stops the node, which still serves the routers.
 
+mod checkpoint;
 mod checks;
 mod confirmation;
 mod known;

@@ -1,9 +1,8 @@
 //! Asks the routers and the control plane where accounts are routed, and saves the results.
 
-use super::{confirmation::Confirmation, known::KnownRoutes, spawn};
+use super::{checkpoint::AwaitedCheckpoint, confirmation::Confirmation, known::KnownRoutes, spawn};
 use crate::config::Config;
 use bulkhead_cell_index::{
-    cell_recovery,
     gate::{Gate, Routing},
     holdings,
     index::IndexHandle,
@@ -14,7 +13,7 @@ use bulkhead_cell_limits::endpoint::{
     LOOKUP_TIMEOUT,
 };
 use bulkhead_model::{
-    AccountId, CellId, Epoch, NodeId, Timestamp,
+    AccountId, CellId, Epoch, NodeId,
     api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
 };
 use bulkhead_service::{
@@ -53,9 +52,7 @@ pub struct Routes {
     pub(super) is_confirmed: AtomicBool,
     /// The node started without any account of a fleet. It needs no confirmation, and gives none before it has one.
     is_new: bool,
-    /// The checkpoint that the index must have before the node serves requests, or zero.
-    awaited_checkpoint: AtomicU64,
-    index: IndexHandle,
+    checkpoint: AwaitedCheckpoint,
     env: Env,
     opened: Instant,
     cell: CellId,
@@ -82,17 +79,7 @@ impl Routing for Routes {
     }
 
     fn is_outdated(&self) -> bool {
-        let awaited = self.awaited_checkpoint.load(Relaxed);
-        if awaited == 0 {
-            return false;
-        }
-
-        match cell_recovery::outdated_checkpoint(self.index.local().reader(), Timestamp(awaited)) {
-            Ok(None) => self.awaited_checkpoint.store(0, Relaxed),
-            Ok(Some(_)) => {}
-            Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
-        }
-        self.awaited_checkpoint.load(Relaxed) != 0
+        self.checkpoint.is_missing()
     }
 
     fn is_revoked(&self, account: AccountId, epoch: Epoch) -> bool {
@@ -103,9 +90,9 @@ impl Routing for Routes {
 impl Routes {
     /// Starts to follow the routing, and returns the index with a gate that depends on it.
     pub async fn start(config: &Config, index: IndexHandle, wire: &Wire, env: &Env) -> (Arc<Self>, IndexHandle) {
-        let routes = Arc::new(Self::open(config, index.clone(), wire, env.clone()));
+        let routes = Arc::new(Self::open(config, &index, wire, env.clone()));
         if !routes.is_new {
-            routes.fetch_checkpoint().await;
+            routes.checkpoint.refresh(&routes.client, &routes.control_plane).await;
             let confirmation = Confirmation::new(config, Arc::clone(&routes), index.clone(), wire);
             spawn(env, "route confirmation", confirmation.run(env.clock.clone()));
         }
@@ -113,15 +100,14 @@ impl Routes {
         (Arc::clone(&routes), index.with_gate(Gate::new(routes)))
     }
 
-    fn open(config: &Config, index: IndexHandle, wire: &Wire, env: Env) -> Self {
+    fn open(config: &Config, index: &IndexHandle, wire: &Wire, env: Env) -> Self {
         let configured_routers = config.file.endpoint.iter().flat_map(|options| options.routers.clone()).collect();
         let known = KnownRoutes::load(&config.file.data);
         Self {
             known: watch::Sender::new(known.clone()),
             is_confirmed: AtomicBool::new(false),
-            is_new: !is_in_fleet(&index),
-            awaited_checkpoint: AtomicU64::new(0),
-            index,
+            is_new: !is_in_fleet(index),
+            checkpoint: AwaitedCheckpoint::new(config, index.clone()),
             cell: config.file.cell.clone(),
             node: config.file.node,
             data: config.file.data.clone(),
@@ -133,32 +119,6 @@ impl Routes {
             saved: Mutex::new(known),
             opened: env.clock.now(),
             env,
-        }
-    }
-
-    /// The node also starts if the control plane does not reply, so that an outage of that stops no cell.
-    async fn fetch_checkpoint(&self) {
-        if let Ok(Some(fleet)) = self.index.local().fleet() {
-            self.client.join_fleet(fleet);
-        }
-
-        let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
-        let mut replies: FuturesUnordered<_> =
-            self.control_plane.iter().map(|server| self.ask(*server, &lookup)).collect();
-        while let Some(reply) = replies.next().await {
-            match reply {
-                Ok(routes) => return self.await_checkpoint(&routes),
-                Err(error) => tracing::debug!(%error, "cannot get the cell's last checkpoint"),
-            }
-        }
-    }
-
-    /// A node that is expelled or written off receives no further checkpoints.
-    fn await_checkpoint(&self, routes: &CellRoutes) {
-        if routes.nodes.iter().all(|route| route.node != self.node) {
-            self.awaited_checkpoint.store(0, Relaxed);
-        } else if !self.is_confirmed() {
-            self.awaited_checkpoint.store(routes.checkpoint.0, Relaxed);
         }
     }
 
@@ -282,6 +242,10 @@ impl Routes {
                     self.look_up(Vec::new()).await
                 }
             };
+            if reply == Reply::Current && !self.is_new {
+                self.checkpoint.refresh(&self.client, &self.control_plane).await;
+            }
+
             let was_paused = self.env.clock.now() > last_round + DISCOVERY_INTERVAL * 2;
             swept = if was_paused { Reply::None } else { swept.min(reply) };
             if reply != Reply::None && index.replica().status().ready {
@@ -305,7 +269,6 @@ impl Routes {
         }
         let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
         let routes = control_plane.repeatable(Method::POST, LOOKUP_PATH, Some(&lookup), DISCOVERY_TIMEOUT).await?;
-        self.await_checkpoint(&routes);
         self.apply(&lookup, &routes).await;
         Ok(())
     }

@@ -198,7 +198,8 @@ fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> S
     }
     if let Some(table) = resources(all, names, |timers| &timers.outdated_protection) {
         text.push_str(&format!(
-            "These resources or their objects may lack their latest KMS key, lock or other protection:\n{table}\
+            "These resources or their objects may lack their latest KMS key, retention, legal hold or other \
+             protection:\n{table}\
              Have the tenant check them and each bucket's default encryption, then run `{confirm}`. Until then, \
              versions that may have lost a lock cannot be deleted.\n"
         ));

@@ -4,7 +4,7 @@ use super::command::RecordCheckpoint;
 use crate::directory::{
     change_set::{ChangeSet, Decision},
     command::Done,
-    keys,
+    keys, read,
     record::gone::LastCheckpoint,
 };
 
@@ -12,6 +12,8 @@ pub fn record_checkpoint(
     set: &mut ChangeSet<'_>,
     RecordCheckpoint { cell, created, at }: RecordCheckpoint,
 ) -> Decision {
-    set.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { created, at });
+    if at > read::checkpoint(set.view, &cell)? {
+        set.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { created, at });
+    }
     Ok(Done::Ok)
 }

@@ -3,10 +3,10 @@
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::DnsPage;
 use bulkhead_model::{
-    RoutingTable,
+    RoutingTable, Timestamp,
     api::{
         control_plane::{Changes, DnsZone},
-        endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
+        endpoint::{CHECKPOINT_PATH, CellRoutes, CheckpointLookup, LOOKUP_PATH, RouteLookup},
     },
     routing::TableDigest,
 };
@@ -19,6 +19,8 @@ pub const DNS_ZONE: Endpoint<(), DnsZone> =
 pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get the whole routing table.").machines();
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();
+pub const CHECKPOINT: Endpoint<CheckpointLookup, Timestamp> =
+    Endpoint::ask(CHECKPOINT_PATH, "Get the checkpoint that a node needs before it serves requests.").machines();
 pub const CHANGES: Endpoint<(), Changes> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.").machines().query(&[
         ("after", "the version that the caller already has"),

@@ -108,11 +108,10 @@ impl Subject {
         match self {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
-            Self::ExpelledNode { .. } => None,
+            // Only recoveries add these.
+            Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => None,
             Self::MisusedToken(_) | Self::ObjectProtection { .. } => Some(ENTRY_BYTES),
-            Self::ObjectAcls { .. } | Self::ObjectTags { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => {
-                Some(ENTRY_BYTES)
-            }
+            Self::ObjectAcls { .. } | Self::ObjectTags { .. } => Some(ENTRY_BYTES),
             // Only operators change root keys.
             Self::DisabledKey(key) if key.account().is_none() => None,
             Self::DisabledKey(_) | Self::DeletedKey(_) | Self::RoleSessions(_) | Self::Token(_) => Some(ENTRY_BYTES),
@@ -214,6 +213,25 @@ impl Restrictions {
     #[must_use]
     pub fn newer_than(&self, known: &Self) -> Self {
         known.merge(self).filter(|subject, entry| known.get(subject) != Some(entry))
+    }
+
+    /// Like `newer_than`, but includes the restrictions that `known` has missed in a recovery and has no room for.
+    #[must_use]
+    pub fn unknown_to(&self, known: &Self) -> Self {
+        let merged = known.merge(self);
+        let was_missed = |at: Timestamp| {
+            known.entries().any(|(subject, loss)| {
+                matches!(subject, Subject::LostReplicas(since) if (*since..=loss.imposed).contains(&at))
+            })
+        };
+        let dropped = self.clone().filter(|subject, entry| {
+            let is_dropped = subject.history_bytes().is_some() && known.get(subject).or(merged.get(subject)).is_none();
+            is_dropped && !entry.is_lifted && was_missed(entry.imposed)
+        });
+
+        let mut unknown = self.newer_than(known);
+        unknown.0.extend(dropped.0);
+        unknown
     }
 
     #[must_use]

@@ -3,11 +3,12 @@
 import uuid
 
 import pytest
-from support.disasters import lose, rewind_target
-from support.errors import DENIED
-from support.fleet import one_cell, read
+from support.disasters import fetch_restrictions, lose, rewind_target
+from support.errors import DENIED, OK, outcome
+from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
+from support.unsent import bring_back_first_cell, fail_over_unnoticed
 
 pytestmark = pytest.mark.release
 
@@ -44,3 +45,38 @@ def test_restore_reports_that_denials_may_be_missing(fleet, account):
     assert "Deny statements may be missing" in fleet.run("account", "timers", account.id).output
     fleet.run("account", "timers", account.id, "--confirm")
     assert "Deny statements" not in fleet.run("account", "timers", account.id).output
+
+
+@one_cell
+def test_unsent_revocation_applies_although_the_new_cell_has_no_room_for_it(fleet, account):
+    user = create_user(account, "leaver", policy(allow()))
+    iam = account.client("iam")
+    (key,) = iam.list_access_keys(UserName="leaver")["AccessKeyMetadata"]
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: iam.delete_access_key(UserName="leaver", AccessKeyId=key["AccessKeyId"]))
+    overflow_record(account)
+    fetch_restrictions(fleet, account)
+    assert outcome(user.s3.list_buckets) == OK
+
+    bring_back_first_cell(fleet)
+
+    wait("the revocation", lambda: outcome(user.s3.list_buckets) == "InvalidAccessKeyId")
+
+
+@one_cell
+def test_dropped_revocations_of_the_old_cell_spare_a_later_user(fleet, account):
+    earlier = create_user(account, "earlier", policy(allow()))
+    account.bucket("data")
+    fleet.standby(account)
+
+    def replace_denials():
+        for _ in range(22):
+            deny_reads(account, "data", [f"{uuid.uuid4()}/*" for _ in range(280)])
+
+    fail_over_unnoticed(fleet, account, replace_denials)
+    later = create_user(account, "later", policy(allow()))
+
+    bring_back_first_cell(fleet)
+
+    wait("the withdrawal", lambda: outcome(earlier.s3.list_buckets) != OK)
+    assert outcome(later.s3.list_buckets) == OK

@@ -20,6 +20,15 @@ def enable_versioning(account):
     account.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
 
 
+def set_rules(account, *rules):
+    enabled = [{"Status": "Enabled", "Filter": {}, **rule} for rule in rules]
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": enabled})
+
+
+def shorten_days(fleet, *scope):
+    fleet.run("setting", "set", "cell.lifecycle-day-seconds", 1, "--expected-version", 0, "--bake-seconds", 0, *scope)
+
+
 def test_unsent_versioning_and_default_retention_apply_to_the_first_write(fleet, account):
     account.bucket("data")
     account.s3.put_object(Bucket="data", Key="k", Body=b"original")
@@ -128,7 +137,15 @@ def test_version_that_has_lost_its_legal_hold_is_kept_until_the_recovery_is_conf
 
     lose(fleet, account, lambda: account.s3.put_object_legal_hold(**version, LegalHold={"Status": "ON"}))
 
+    for key in ("k", "later"):
+        account.s3.put_object(Bucket="data", Key=key)
+    set_rules(account, {"Expiration": {"Days": 1}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    shorten_days(fleet)
+    wait("the rule", lambda: read(account.s3, "data", "later") == "NoSuchKey")
+
+    assert read(account.s3, "data", "k", VersionId=version["VersionId"]) == b"evidence"
     assert outcome(account.s3.delete_object, **version) == DENIED
+    assert "object lock protects" in fleet.fails("account", "delete", account.id, "--purge", "--yes")
     fleet.run("account", "timers", account.id, "--confirm", "--bucket", "data")
     account.s3.delete_object(**version)
 
@@ -136,13 +153,12 @@ def test_version_that_has_lost_its_legal_hold_is_kept_until_the_recovery_is_conf
 def test_object_does_not_expire_by_a_tag_that_a_rewind_has_brought_back(fleet, account):
     account.bucket("data")
     filters = [{"Tag": {"Key": "scratch", "Value": "yes"}}, {"Prefix": "later"}]
-    rules = [{"Status": "Enabled", "Filter": one, "Expiration": {"Days": 1}} for one in filters]
-    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": rules})
+    set_rules(account, *({"Filter": one, "Expiration": {"Days": 1}} for one in filters))
     account.s3.put_object(Bucket="data", Key="k", Body=b"body", Tagging="scratch=yes")
     lose(fleet, account, lambda: account.s3.delete_object_tagging(Bucket="data", Key="k"), "rewind")
 
     account.s3.put_object(Bucket="data", Key="later")
-    fleet.run("setting", "set", "cell.lifecycle-day-seconds", 1, "--expected-version", 0, "--bake-seconds", 0)
+    shorten_days(fleet)
     wait("the other rule", lambda: read(account.s3, "data", "later") == "NoSuchKey")
 
     assert read(account.s3, "data", "k") == b"body"
@@ -168,3 +184,33 @@ def test_message_that_an_unsent_retention_period_would_have_kept_is_saved(fleet,
     bring_back_first_cell(fleet)
 
     assert count() == 1
+
+
+def test_version_that_an_unsent_default_retention_has_missed_is_kept(fleet, account):
+    account.bucket("data", lock=True)
+    fleet.standby(account)
+    lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}}
+    s3 = account.s3
+    fail_over_unnoticed(fleet, account, lambda: s3.put_object_lock_configuration(Bucket="data", ObjectLockConfiguration=lock))
+    version = s3.put_object(Bucket="data", Key="k")["VersionId"]
+
+    bring_back_first_cell(fleet)
+
+    wait("the warning", lambda: "outdated protection" in health(fleet))
+    assert outcome(s3.delete_object, Bucket="data", Key="k", VersionId=version) == DENIED
+
+
+def test_object_that_expired_by_a_rule_whose_removal_was_unsent_is_saved(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(Bucket="data", Key="k", Body=b"body")
+    set_rules(account, {"Expiration": {"Days": 1}})
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.s3.delete_bucket_lifecycle(Bucket="data"))
+    fleet.run("account", "timers", account.id, "--confirm")
+    shorten_days(fleet, "--cell", "c3")
+    wait("the expiry", lambda: read(account.s3, "data", "k") == "NoSuchKey")
+
+    bring_back_first_cell(fleet)
+
+    assert merge(fleet, account) == {}
+    assert read(account.s3, "data", "k") == b"body"

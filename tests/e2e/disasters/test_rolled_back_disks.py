@@ -64,6 +64,7 @@ def test_rollback_is_reported_and_neither_revives_access_nor_breaks_backups(flee
     fleet.nodes("kill", home)
     fleet.control_plane("kill")
     fleet.control_plane("start")
+    wait("the directory", account.cell)
     roll_back_disks(fleet, home)
 
     assert wait("the first answer", lambda: {outcome(user.s3.list_buckets)} & {OK, DENIED}) == {DENIED}

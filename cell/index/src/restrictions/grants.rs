@@ -24,7 +24,7 @@ use crate::{
     version::{BucketTags, Tags},
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::{StoreError, record::append};
@@ -56,7 +56,9 @@ const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
 #[derive(Default)]
 pub struct Filter {
     imposed: Withdrawals,
-    /// The withdrawals are not all known any more.
+    /// The withdrawals up to this time are not known any more.
+    forgotten_until: Option<Timestamp>,
+    /// Whether the current row is old enough to be affected by those.
     withdraws_all: bool,
     /// The tenant may have edited the rows without knowing that the withdrawals were missing.
     pub is_late: bool,
@@ -70,12 +72,12 @@ pub struct Filter {
 
 impl Filter {
     pub fn new(restrictions: &Restrictions) -> Self {
-        let withdraws_all = restrictions.get(&Subject::Forgotten).is_some();
-        Self { imposed: Withdrawals::new(restrictions), withdraws_all, ..Self::default() }
+        let forgotten_until = restrictions.get(&Subject::Forgotten).map(|entry| entry.imposed);
+        Self { imposed: Withdrawals::new(restrictions), forgotten_until, ..Self::default() }
     }
 
     pub fn has_effect(&self) -> bool {
-        self.withdraws_all || !self.imposed.is_empty()
+        self.forgotten_until.is_some() || !self.imposed.is_empty()
     }
 
     /// Returns the value that the row should have.
@@ -97,6 +99,10 @@ impl Filter {
             None if item.kind == ItemKind::BucketTags => format::encode(&BucketTags::default()).into(),
             None => return Ok(None),
         };
+
+        if let Some(until) = self.forgotten_until {
+            self.withdraws_all = identity_created(item.kind, &stored)?.is_none_or(|created| created <= until);
+        }
 
         let changed = match item.kind {
             ItemKind::User | ItemKind::Group | ItemKind::Role => {
@@ -445,6 +451,19 @@ impl Filter {
         self.seen.extend(present.into_iter().map(|what| Subject::Denial { scope: scope.into(), what }));
         missing
     }
+}
+
+/// When an identity, its access key or a managed policy was created. Their ids are never reused.
+fn identity_created(kind: ItemKind, stored: &[u8]) -> Result<Option<Timestamp>, StoreError> {
+    Ok(if matches!(kind, ItemKind::User | ItemKind::Group | ItemKind::Role) {
+        Some(format::decode::<Identity>(stored)?.created)
+    } else if kind == ItemKind::Policy {
+        Some(format::decode::<ManagedPolicy>(stored)?.created)
+    } else if kind == ItemKind::AccessKey {
+        Some(format::decode::<UserKey>(stored)?.created)
+    } else {
+        None
+    })
 }
 
 /// Records that a key is pending deletion or has been destroyed.

@@ -58,7 +58,7 @@ pub struct StoredRestriction {
 impl StoredRestriction {
     /// Whether a cell that lacks this entry may drop versions or messages that it should have kept.
     pub fn affects_retention(&self) -> bool {
-        let settings = [attributes::VERSIONING, attributes::MESSAGE_RETENTION];
+        let settings = [attributes::VERSIONING, attributes::LIFECYCLE, attributes::MESSAGE_RETENTION];
         settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }

@@ -31,7 +31,7 @@ pub fn shorten(changes: &mut Vec<(Subject, bool)>) {
 /// Puts the texts from `all` back into the `selected` entries. A text can be missing only if it was forgotten.
 pub fn expand(selected: &Restrictions, all: &Restrictions) -> Restrictions {
     let mut texts = BTreeMap::new();
-    for (subject, _) in all.entries() {
+    for (subject, _) in all.entries().chain(selected.entries()) {
         if let Subject::Denial { scope, what } = subject
             && scope == TEXTS
         {

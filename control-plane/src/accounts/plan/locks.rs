@@ -31,7 +31,8 @@ fn refusal(account: AccountId, found: &AccountLocks) -> Option<String> {
         let locks = locks.join(", ");
         return Some(format!(
             "object lock protects data of account {account}: {locks}. Nothing was deleted. Compliance retention must \
-             expire first; the tenant can remove the other locks"
+             expire first; the tenant can remove the other locks. Versions that may have lost a lock in a recovery \
+             count as held; see `bulkhead account timers {account}`"
         ));
     }
     (!is_complete).then(|| {

@@ -93,13 +93,21 @@ pub async fn synchronize(
 
 /// Saves the restrictions that any cell has of an account, and passes them on to the account's own cell.
 pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, cell: &CellId) -> Result<(), CellError> {
-    let merged = import(directory, account, Some(cell), &cells.restrictions(cell, account).await?).await?;
+    let held = cells.restrictions(cell, account).await?;
+    let merged = import(directory, account, Some(cell), &held).await?;
     let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
         cells.merge_restrictions(&record.cell, account, &merged).await?;
         // A cell cannot take them during a move or before its upgrade. `cell` then reports them again.
-        if !merged.newer_than(&cells.restrictions(&record.cell, account).await?).is_empty() {
+        let applied = cells.restrictions(&record.cell, account).await?;
+        if !merged.newer_than(&applied).is_empty() {
             return Ok(());
+        }
+
+        // A full record drops old entries, but the account's rows must still comply with them.
+        let dropped = held.unknown_to(&applied);
+        if !dropped.is_empty() {
+            cells.merge_restrictions(&record.cell, account, &dropped).await?;
         }
     }
 

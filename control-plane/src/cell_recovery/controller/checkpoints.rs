@@ -1,7 +1,8 @@
 //! Writes [checkpoints](Checkpoint), which reveal that a cell was started from older snapshots of its disks.
 
 use crate::{
-    cell_recovery::command::RecordCheckpoint,
+    cell_client::{CellError, summary::CellReport},
+    cell_recovery::{command::RecordCheckpoint, plan::expelled},
     context::{
         Context,
         rounds::{PerCell, Round},
@@ -10,8 +11,8 @@ use crate::{
     limits::CHECKPOINT_SPACING,
 };
 use bulkhead_model::{CellId, Timestamp, api::cell::Checkpoint};
-use futures::FutureExt as _;
-use std::collections::BTreeMap;
+use futures::{FutureExt as _, TryFutureExt as _};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
 pub struct WriteCheckpoints {
@@ -19,11 +20,12 @@ pub struct WriteCheckpoints {
     attempts: BTreeMap<CellId, Attempt>,
 }
 
-/// The state of a cell's log before its last checkpoint.
+/// The state of a cell's log and its recorded checkpoint before the last attempt.
 struct Attempt {
     at: Instant,
     term: u64,
     applied: u64,
+    recorded: Timestamp,
 }
 
 impl WriteCheckpoints {
@@ -38,15 +40,12 @@ impl PerCell for WriteCheckpoints {
 
     fn round(&mut self) -> Result<Round, DirectoryError> {
         let mut round = Round::new();
-        if self.cx.directory.replica().version() < V13 {
-            return Ok(round);
-        }
-
+        let view = self.cx.directory.local_view();
         let cells = self.cx.directory.local_cells()?;
         self.attempts.retain(|id, _| cells.contains_key(id));
         let interval = CHECKPOINT_SPACING.saturating_mul(u32::try_from(cells.len()).unwrap_or(u32::MAX));
 
-        for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
+        for (id, _) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
             let Some(report) = self.cx.watch.report(id) else { continue };
             let serving = report.nodes.iter().flat_map(|node| &node.status).filter(|node| node.serves == Some(true));
             let Some(newest) = serving.max_by_key(|node| node.applied) else {
@@ -54,29 +53,40 @@ impl PerCell for WriteCheckpoints {
                 continue;
             };
 
+            let recorded = read::checkpoint(&view, id)?;
             let is_due = self.attempts.get(id).is_none_or(|last| {
                 let may_have_restarted = newest.term != last.term || newest.applied < last.applied;
-                let has_only_checkpoint = newest.applied == last.applied + 1;
+                let has_only_checkpoint = recorded > last.recorded && newest.applied == last.applied + 1;
                 may_have_restarted || !has_only_checkpoint && report.asked >= last.at + interval
             });
             if is_due {
-                let attempt = Attempt { at: self.cx.env.clock.now(), term: newest.term, applied: newest.applied };
+                let attempt =
+                    Attempt { at: self.cx.env.clock.now(), term: newest.term, applied: newest.applied, recorded };
                 self.attempts.insert(id.clone(), attempt);
-                round.push((id.clone(), write(self.cx.clone(), id.clone(), record.created).boxed()));
+                round.push((id.clone(), step(self.cx.clone(), id.clone(), report).boxed()));
             }
         }
         Ok(round)
     }
 }
 
-async fn write(cx: Context, cell: CellId, created: Timestamp) -> Result<(), DirectoryError> {
-    let previous = read::checkpoint(&cx.directory.local_view(), &cell)?;
+async fn step(cx: Context, cell: CellId, report: Arc<CellReport>) -> Result<(), DirectoryError> {
+    // Expelled nodes must not receive the checkpoint in place of the survivors.
+    let written = expelled::record(&cx, &cell, &report).and_then(|()| write(&cx, &cell)).await;
+    if let Err(error) = written {
+        tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry");
+    }
+    Ok(())
+}
+
+pub(super) async fn write(cx: &Context, cell: &CellId) -> Result<(), CellError> {
+    let cells = cx.directory.local_cells().map_err(DirectoryError::from)?;
+    let Some(created) = cells.get(cell).map(|record| record.created) else { return Ok(()) };
+    let previous = read::checkpoint(&cx.directory.local_view(), cell).map_err(DirectoryError::from)?;
     let at = cx.env.clock.wall().max(Timestamp(previous.0 + 1));
 
-    match cx.cells.write_checkpoint(&cell, &Checkpoint { previous, at }).await {
-        Ok(true) => drop(cx.directory.propose(RecordCheckpoint { cell, created, at }).await?),
-        Ok(false) => {}
-        Err(error) => tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry"),
+    if cx.directory.replica().version() >= V13 && cx.cells.write_checkpoint(cell, &Checkpoint { previous, at }).await? {
+        cx.directory.propose(RecordCheckpoint { cell: cell.clone(), created, at }).await?;
     }
     Ok(())
 }

@@ -85,6 +85,7 @@ async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -
     let checks = stream::iter(pending).map(|unchecked| check(cx, cell, unchecked, recovery).boxed());
     let results: Vec<_> = checks.buffer_unordered(ACCOUNTS_CHECKED_AT_ONCE).collect().await;
     if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
+        checkpoints::write(cx, cell).await?;
         cx.cells.finish_recovery(cell).await?;
     }
     Ok(())

@@ -10,6 +10,7 @@ use crate::{
     directory::{
         command::{Command, RecoveryStep},
         read,
+        rules::cell,
     },
     http::{
         error::{Failure, Reply},
@@ -26,9 +27,10 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_model::{
+    Timestamp,
     api::{
         control_plane::{Changes, Process},
-        endpoint::{CellRoutes, RouteLookup},
+        endpoint::{CellRoutes, CheckpointLookup, RouteLookup},
     },
     routing::{TableDigest, binary},
 };
@@ -45,6 +47,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DIGEST, digest)
         .add(endpoints::CHANGES, changes)
         .add(endpoints::LOOKUP, look_up)
+        .add(endpoints::CHECKPOINT, checkpoint)
 }
 
 pub async fn table(
@@ -71,6 +74,17 @@ pub async fn table(
     Ok(Json(table).into_response())
 }
 
+/// Also answers while the directory is compared with the cells, because an older directory only has older checkpoints.
+async fn checkpoint(
+    State(cx): State<Context>,
+    extract::Body(lookup): extract::Body<CheckpointLookup>,
+) -> Reply<Timestamp> {
+    let view = cx.directory.view().await?;
+    let is_in_service = read::cell(&view, &lookup.cell)?.is_some_and(|record| cell::is_routed(&record.state))
+        && !read::restrictions(&view, None)?.is_expelled(&lookup.cell, lookup.node);
+    Ok(Json(if is_in_service { read::checkpoint(&view, &lookup.cell)? } else { Timestamp::default() }))
+}
+
 /// Called by cell endpoints, which have no routing table of their own.
 async fn look_up(
     State(cx): State<Context>,
@@ -89,8 +103,7 @@ async fn look_up(
         Process::Router { admin } => (reported >= since).then_some(admin),
         Process::Node { .. } | Process::ControlPlane { .. } => None,
     });
-    let checkpoint = read::checkpoint(&cx.directory.local_view(), &lookup.cell)?;
-    Ok(Json(CellRoutes { routers: routers.collect(), checkpoint, ..lookup.run(&publisher.table(), true) }))
+    Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.run(&publisher.table(), true) }))
 }
 
 #[derive(Deserialize)]

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, Timestamp, routing::NodeRoute};
+use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::NodeRoute};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -11,6 +11,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 pub const STATUS_PATH: &str = "/_bulkhead/endpoint";
 /// Takes a [`RouteLookup`] on the control plane and on a router's admin listener.
 pub const LOOKUP_PATH: &str = "/v1/routing/lookup";
+/// Takes a [`CheckpointLookup`] on the control plane.
+pub const CHECKPOINT_PATH: &str = "/v1/routing/checkpoint";
 
 /// The state of one node's public listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,6 +36,13 @@ pub struct EndpointStatus {
     pub relay_problem: Option<String>,
 }
 
+/// Asks for the last checkpoint that a node's cell has committed. The result is zero if the node is not in service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CheckpointLookup {
+    pub cell: CellId,
+    pub node: NodeId,
+}
+
 /// Asks whether accounts are routed to a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteLookup {
@@ -54,9 +63,6 @@ pub struct CellRoutes {
     pub nodes: Vec<NodeRoute>,
     /// The admin addresses of the routers that have reported recently. Only the control plane lists them.
     pub routers: Vec<SocketAddr>,
-    /// The last checkpoint that the cell has committed. Only the control plane knows it.
-    #[serde(default)]
-    pub checkpoint: Timestamp,
 }
 
 impl RouteLookup {
@@ -68,6 +74,6 @@ impl RouteLookup {
             .map(|(account, home)| (account, home.map(|home| home.epoch)))
             .collect();
         let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
-        CellRoutes { version: table.version, is_current, elsewhere, nodes, ..CellRoutes::default() }
+        CellRoutes { version: table.version, is_current, elsewhere, nodes, routers: Vec::new() }
     }
 }

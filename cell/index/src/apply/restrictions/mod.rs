@@ -41,7 +41,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
 
             // The account has been activated elsewhere, so this cell may lack the changes that were made there.
             let is_serving = matches!(presence, Presence::Serving { .. });
-            let new = known.newer_than(&own);
+            let new = known.unknown_to(&own);
             if is_serving && new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_))) {
                 timers::pause_all(draft, account)?;
             }
@@ -121,7 +121,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     }
     store(draft, account, &own, &own.merge(&other));
 
-    let new = other.newer_than(&own).filter(|subject, entry| match subject {
+    let new = other.unknown_to(&own).filter(|subject, entry| match subject {
         Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
         // The settings also close a deleted account.
         Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),

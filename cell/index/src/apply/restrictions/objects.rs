@@ -2,7 +2,7 @@
 
 use super::{inherit_denials, update};
 use crate::{
-    apply::{Decision, draft::Draft, moves, timers},
+    apply::{Decision, draft::Draft, moves},
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
@@ -156,7 +156,6 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
             && bucket.mode.object_lock.is_some()
         {
             pause(draft, account, vec![Item::new(ItemKind::ObjectLocks, &item.name)])?;
-            timers::pause_rules_of(draft, bucket.id)?;
         }
     }
     Ok(pause(draft, account, items)?)
@@ -183,7 +182,7 @@ fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) 
     Ok(items)
 }
 
-fn pause(draft: &mut Draft<'_>, account: AccountId, items: Vec<Item>) -> Result<(), StoreError> {
+pub(super) fn pause(draft: &mut Draft<'_>, account: AccountId, items: Vec<Item>) -> Result<(), StoreError> {
     for item in items {
         let bucket = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?;
         if bucket.is_some_and(|bucket| bucket.owner == account) {

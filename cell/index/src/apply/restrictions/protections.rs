@@ -11,8 +11,9 @@ use crate::{
     format::V15,
     keys,
     record::{Bucket, BucketId},
+    residence,
     restrictions::{
-        self, ItemKind,
+        self, Item, ItemKind,
         attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, OTHER_TAGS, UNDO_DAYS, VERSIONING},
         requests,
         withdrawals::Withdrawals,
@@ -23,6 +24,7 @@ use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
+use bulkhead_moves::Presence;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Applies a tenant's change of a bucket, and records the settings that protect its objects.
@@ -121,6 +123,13 @@ fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, buck
     }
     if let Some(ObjectLock { default }) = lock {
         buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
+
+        // The versions that were written meanwhile lack this retention.
+        let was_serving = matches!(residence::of(draft.view(), bucket.owner)?.presence, Presence::Serving { .. });
+        if was_serving && default.is_some() && lock != bucket.mode.object_lock {
+            let items = [ItemKind::ObjectProtection, ItemKind::ObjectLocks].map(|kind| Item::new(kind, name));
+            objects::pause(draft, bucket.owner, items.into())?;
+        }
     }
     if allows_customer_keys == Some(false) {
         buckets::change(draft, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;

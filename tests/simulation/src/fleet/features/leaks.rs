@@ -61,6 +61,8 @@ impl Feature for Leaks {
         fleet.jump(61 * DAY).await;
         fleet.sleep(3_000).await;
         for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing.contains(account)) {
+            // A purge spares the versions that may have lost a lock.
+            fleet.execute(&format!("account timers {} --confirm --yes", fleet.id(account))).await;
             fleet
                 .command("purge", account, format!("account delete {} --purge --now --yes {WAIT}", fleet.id(account)))
                 .await;
