@@ -199,7 +199,7 @@ fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> S
     if let Some(table) = resources(all, names, |timers| &timers.outdated_protection) {
         text.push_str(&format!(
             "These resources or their objects may lack their latest KMS key, retention, legal hold or other \
-             protection:\n{table}\
+             protection. If their versioning was off, overwritten objects are only in the undo log:\n{table}\
              Have the tenant check them and each bucket's default encryption, then run `{confirm}`. Until then, \
              versions that may have lost a lock cannot be deleted.\n"
         ));

@@ -60,6 +60,7 @@ def test_version_that_unsent_versioning_would_have_kept_is_saved(fleet, account)
     assert merge(fleet, account) == {}
     versions = account.s3.list_object_versions(Bucket="data")["Versions"]
     assert [read(account.s3, "data", "k", VersionId=one["VersionId"]) for one in versions] == [b"later", b"original"]
+    assert "only in the undo log" in fleet.run("account", "timers", account.id).output
 
 
 @pytest.mark.parametrize("recovery", ["rewind", "restore"])
@@ -214,3 +215,30 @@ def test_object_that_expired_by_a_rule_whose_removal_was_unsent_is_saved(fleet, 
 
     assert merge(fleet, account) == {}
     assert read(account.s3, "data", "k") == b"body"
+
+
+def test_bucket_gets_the_versioning_of_its_lost_successor(fleet, account):
+    account.bucket("data")
+
+    def recreate():
+        account.s3.delete_bucket(Bucket="data")
+        account.bucket("data", lock=True)
+
+    lose(fleet, account, recreate)
+
+    assert account.s3.get_bucket_versioning(Bucket="data").get("Status") == "Enabled"
+    assert "bucket data" in fleet.run("account", "timers", account.id).output
+
+
+def test_merge_beneath_a_delete_marker_pauses_the_lifecycle_rules(fleet, account):
+    account.bucket("data", versions=True)
+    set_rules(account, {"ID": "old-versions", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: account.s3.put_object(Bucket="data", Key="k"))
+    account.s3.delete_object(Bucket="data", Key="k")
+    bring_back_first_cell(fleet)
+    fleet.run("account", "timers", account.id, "--confirm")
+
+    assert merge(fleet, account) == {}
+
+    assert "old-versions" in fleet.run("account", "timers", account.id).output

@@ -229,7 +229,8 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::DeleteCredential { key, account } => accounts::delete_credential(draft, &key, account),
         Command::OpenEpoch { node } => epochs::open(draft, node),
         Command::CreateBucket { name, owner, claim, location, changes } => {
-            buckets::create(draft, name, owner, claim, location, changes)
+            let done = buckets::create(draft, name.clone(), owner, claim, location, changes)?;
+            restrictions::protections::track_creation(draft, &name).map(|()| done)
         }
         Command::ChangeBucket { bucket, change } => restrictions::protections::change_bucket(draft, bucket, change),
         Command::DeleteBucket { bucket, name } => buckets::delete(draft, bucket, &name),

@@ -2,6 +2,7 @@
 
 pub(super) mod objects;
 pub(super) mod protections;
+pub(super) mod replica_tags;
 mod rows;
 mod sessions;
 mod tags;

@@ -67,6 +67,17 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     Ok(done)
 }
 
+/// Records that a bucket was created with object lock, in case an earlier one with its name comes back.
+pub fn track_creation(draft: &mut Draft<'_>, name: &str) -> Decision<()> {
+    let row = keys::buckets::by_name(name);
+    match draft.get(&row)? {
+        Some(bucket) if bucket.mode.object_lock.is_some() && row.get(draft.view())?.is_none() => {
+            record(draft, bucket.owner, scope(name, &bucket, OBJECT_LOCK), &bucket.mode.object_lock)
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 fn stated_tags(bucket: &str, change: &BucketChange) -> Vec<Subject> {
     let resource = format!("bucket {bucket}");
     if let BucketChange::MergeTags { put, remove } = change {
@@ -103,8 +114,22 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
             timers::pause_rules_of(draft, bucket.id)?;
         }
         protect_bucket(draft, &changes, &name, &bucket)?;
+
+        // Object lock cannot be switched off again, so the tenant decides whether this bucket gets it.
+        if new.imposed().any(|subject| is_versioning_of_successor(subject, &name, &bucket)) {
+            buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
+            objects::pause(draft, account, vec![Item::new(ItemKind::ObjectProtection, &name)])?;
+        }
     }
     Ok(())
+}
+
+/// Whether the entry shows that a later bucket with this name has had versioning.
+fn is_versioning_of_successor(subject: &Subject, name: &str, bucket: &Bucket) -> bool {
+    let Subject::Denial { scope, .. } = subject else { return false };
+    let resource = scope.strip_suffix(VERSIONING).or(scope.strip_suffix(OBJECT_LOCK));
+    let created = resource.and_then(|resource| resource.strip_prefix(&format!("bucket {name} "))?.parse().ok());
+    created > Some(bucket.created.0)
 }
 
 /// Whether a bucket has blocked SSE-C since `target`. `past` is its record at that time.
@@ -118,14 +143,20 @@ fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, buck
     let lock: Option<ObjectLock> = latest(changes, &scope(name, bucket, OBJECT_LOCK));
     let allows_customer_keys: Option<bool> = latest(changes, &scope(name, bucket, CUSTOMER_KEYS));
 
+    let was_serving = matches!(residence::of(draft.view(), bucket.owner)?.presence, Presence::Serving { .. });
+
     if versioning == Some(Versioning::Enabled) || lock.is_some() {
         buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
+
+        // The objects that were overwritten meanwhile are only in the undo log.
+        if was_serving && bucket.mode.versioning != Versioning::Enabled {
+            objects::pause(draft, bucket.owner, vec![Item::new(ItemKind::ObjectProtection, name)])?;
+        }
     }
     if let Some(ObjectLock { default }) = lock {
         buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
 
         // The versions that were written meanwhile lack this retention.
-        let was_serving = matches!(residence::of(draft.view(), bucket.owner)?.presence, Presence::Serving { .. });
         if was_serving && default.is_some() && lock != bucket.mode.object_lock {
             let items = [ItemKind::ObjectProtection, ItemKind::ObjectLocks].map(|kind| Item::new(kind, name));
             objects::pause(draft, bucket.owner, items.into())?;

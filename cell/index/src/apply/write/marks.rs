@@ -69,6 +69,9 @@ pub(in crate::apply) fn change_marks(
     let before = object.marks.clone();
     restrictions::objects::track_unseen(draft, &state, &before, &change)?;
     set(&mut object.marks, change, draft.time())?;
+    if object.marks.tags != before.tags && object.replication.is_some_and(Status::is_replica) {
+        restrictions::replica_tags::track(draft, &state)?;
+    }
     if is_replicated {
         object.replication =
             status(draft, (at.bucket, &state), Selected::object(at.key, &object))?.or(object.replication);
@@ -97,6 +100,7 @@ pub(in crate::apply) fn update_replica(
         return Err(Refusal::NotImported.into());
     }
     let (now, before) = (draft.time(), replica.marks.clone());
+    let tags = restrictions::replica_tags::receive(draft, state, &replica, tags)?;
     set(&mut replica.marks, ObjectChange::Tags(tags), now)?;
     match set(&mut replica.marks, ObjectChange::Retention { retention, bypass: false }, now) {
         // The replica keeps a retention that the source's would shorten.

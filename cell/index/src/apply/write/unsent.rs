@@ -123,6 +123,11 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
         writer.draft.put(objects::row(at.bucket, at.key), &object);
     } else {
         versions::keep(writer.draft, at, &object);
+
+        // A lifecycle rule may have put the delete marker only because this version was missing.
+        if writer.draft.cell_format >= V15 && writer.draft.get(&objects::row(at.bucket, at.key))?.is_none() {
+            timers::pause_rules_of(writer.draft, at.bucket)?;
+        }
     }
     Ok(())
 }
