@@ -29,8 +29,9 @@ struct State {
     read: BTreeSet<CellId>,
     /// The cells that have not been compared yet, because they did not answer.
     silent: BTreeSet<CellId>,
-    /// Whether restrictions and bucket names are being imported from the backup target. Only the leader knows.
-    is_reading_backups: bool,
+    /// Whether the recovery has imported restrictions and bucket names from the backup target, or has failed to. Only
+    /// the leader knows.
+    has_read_backups: bool,
 }
 
 impl Trust {
@@ -142,12 +143,12 @@ impl Trust {
         self.state.lock().silent = cells;
     }
 
-    pub fn is_reading_backups(&self) -> bool {
-        self.state.lock().is_reading_backups
+    pub fn has_read_backups(&self) -> bool {
+        self.state.lock().has_read_backups
     }
 
-    pub fn set_reading_backups(&self, is_reading: bool) {
-        self.state.lock().is_reading_backups = is_reading;
+    pub fn set_has_read_backups(&self, has_read: bool) {
+        self.state.lock().has_read_backups = has_read;
     }
 
     /// Ends the first comparison of this process.
@@ -157,6 +158,7 @@ impl Trust {
         state.waits.clear();
         state.named.clear();
         state.read.clear();
+        state.has_read_backups = false;
         state.conflicts = conflicts;
     }
 }

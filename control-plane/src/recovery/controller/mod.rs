@@ -157,9 +157,11 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
-            // Another account could otherwise claim a bucket name that only the backup of a lost cell has.
-            let may_be_reading = self.trust.is_reading_backups() || !self.directory.replica().is_leader();
-            if may_be_reading && read::hold(&*before)?.is_some() {
+            if self.awaits_backups(&fleet, &before)? {
+                // Jobs run only once the directory is published. It stays on hold.
+                if fleet.recovery != Recovery::Done {
+                    self.step(RecoveryStep::Trust { last_claim: census.last_claim }).await?;
+                }
                 self.trust.hold(vec!["the leader is reading the backup target".into()], census.conflicts);
                 return Ok(fleet.recovery == Recovery::Done);
             }
@@ -174,6 +176,13 @@ impl Keeper {
             return self.doubt().await.map(|()| false);
         }
         self.end(&before, census).await.map(|()| true)
+    }
+
+    /// Until the backup target was read, another account could claim a bucket name that only a lost cell's backup has.
+    fn awaits_backups(&self, fleet: &Fleet, view: &View) -> Result<bool, RecoveryError> {
+        let may_lack_names = fleet.recovery == Recovery::Done || !read::written_off_cells(view)?.is_empty();
+        let has_read = self.trust.has_read_backups() && self.directory.replica().is_leader();
+        Ok(may_lack_names && !has_read && read::hold(view)?.is_some())
     }
 
     async fn has_gone_back(&self, before: &Arc<View>, census: &Census) -> Result<bool, RecoveryError> {

@@ -118,13 +118,12 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
 
     world.cell.lock().held = Some(held());
     world.cell.lock().broken = None;
-    world.cx.trust.set_reading_backups(true);
     for _ in 0..3 {
         keeper.pass(&mut silent).await.expect("a pass");
     }
     assert_eq!(claim(&world, "films", 1).await, StatusCode::SERVICE_UNAVAILABLE, "a backup may have that name");
 
-    world.cx.trust.set_reading_backups(false);
+    world.cx.trust.set_has_read_backups(true);
     keeper.pass(&mut silent).await.expect("a pass");
     let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
     assert_eq!((&shown["whole"], &shown["unheard"]), (&json!(true), &json!([])), "{shown}");

@@ -8,7 +8,7 @@ use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whether a cell has a copy that the directory does not know of, or no longer has an account that the directory expects there.
+/// Whether a cell has a copy or an epoch that the directory does not know of, or no longer has an account that the directory expects there.
 pub fn is_behind(
     before: &dyn Reader,
     after: &dyn Reader,
@@ -23,6 +23,11 @@ fn differences(
 ) -> Result<BTreeSet<(AccountId, CellId)>, StoreError> {
     let mut found = Vec::new();
     for (cell, report) in reports {
+        for (id, epoch) in report.accounts.iter().flatten() {
+            if read::account(view, *id)?.is_some_and(|known| !is_settled(known.state) && known.epoch < *epoch) {
+                found.push((*id, cell.clone(), *epoch));
+            }
+        }
         for copy in report.copies.iter().flatten() {
             let (id, began) = (copy.account.account, copy.account.epoch);
             let is_recorded = read::moves::copy(view, id, cell)?.is_some_and(|record| record.began >= began)

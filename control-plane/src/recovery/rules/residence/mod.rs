@@ -57,6 +57,10 @@ impl<'r> Traces<'r> {
         self.copies.values().copied().filter(|copy| is_usable(copy)).max_by_key(|copy| copy.account.epoch)
     }
 
+    fn newest_epoch(&self) -> Option<Epoch> {
+        self.copies.values().map(|copy| copy.account.epoch).chain(self.holders.values().copied()).max()
+    }
+
     fn any_cell(&self) -> Option<&'r CellId> {
         self.copies.keys().chain(self.holders.keys()).next().copied()
     }
@@ -135,11 +139,26 @@ impl Planner<'_> {
         // An account that was restored after its purge is taken over by the next comparison.
         let is_restored = matches!(known.state, AccountState::Purging | AccountState::Deleting)
             && traces.holders.values().any(|epoch| epoch.0 > known.epoch.0 + EPOCHS_SKIPPED / 2);
-        if is_restored || deleted_at > Some(known.epoch) || deleted_at == Some(known.epoch) && is_heard && !is_served {
+        // Failed moves raise the directory's epoch, which can thereby overtake a deletion that it has missed.
+        let is_last_trace = self.silent.is_empty() && deleted_at.is_some() && deleted_at >= traces.newest_epoch();
+        let is_deleted = is_heard && !is_served && (deleted_at == Some(known.epoch) || is_last_trace);
+        if is_restored || deleted_at > Some(known.epoch) || is_deleted {
             let running = known.operation.filter(|_| known.state == AccountState::Purging);
             let ended = |operation| Command::NoteOperation { operation, step: None, state: OperationState::Succeeded };
             self.plan.commands.extend(running.map(ended).map(Proposal::from));
             self.dropped.insert(id);
+            return Ok(());
+        }
+        // The comparison does not import an account that is being deleted.
+        if matches!(known.state, AccountState::Purging | AccountState::Deleting)
+            && let Some((cell, epoch)) = traces.holders.iter().find(|(_, epoch)| **epoch > known.epoch)
+        {
+            self.hold(HoldCommand::RelocateAccount {
+                account: id,
+                seen: known.epoch,
+                to: (*cell).clone(),
+                epoch: *epoch,
+            });
             return Ok(());
         }
         if matches!(known.state, AccountState::Creating | AccountState::Deleting) {

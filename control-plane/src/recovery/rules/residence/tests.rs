@@ -120,6 +120,32 @@ fn a_later_tombstone_wins_against_a_cell_that_still_serves_the_account() {
 }
 
 #[test]
+fn tombstone_at_an_earlier_epoch_wins_unless_a_copy_is_newer() {
+    for (epoch, is_kept) in [(1, false), (3, true)] {
+        let mut fleet = recovering().with_account(1);
+        let raise =
+            HoldCommand::RelocateAccount { account: account(1), seen: Epoch(1), to: cell("c1"), epoch: Epoch(3) };
+        fleet.ok(DisasterCommand::Hold(raise));
+        purge(&mut fleet, 2);
+        let standby = report(None, copy(CopyKind::Standby, epoch, Some("c1")));
+
+        settle(&mut fleet, &reports([("c1", report(None, None)), ("c2", report(None, None)), ("c3", standby)]));
+
+        assert_eq!(home(&fleet).is_some(), is_kept, "a copy at epoch {epoch}");
+    }
+}
+
+#[test]
+fn deletion_follows_an_account_to_the_cell_with_the_later_epoch() {
+    let mut fleet = recovering().with_account(1);
+    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
+
+    settle(&mut fleet, &reports([("c1", report(None, None)), ("c2", report(Some(2), None))]));
+
+    assert_eq!(home(&fleet), Some((cell("c2"), 2)));
+}
+
+#[test]
 fn a_copy_with_a_later_epoch_wins_against_a_cell_that_still_serves_the_account() {
     let mut fleet = recovering().with_account(1);
     let standby = copy(CopyKind::Standby, 2, Some("c2"));

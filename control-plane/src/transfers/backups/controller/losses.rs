@@ -136,7 +136,8 @@ impl Job for ImportRestrictions {
     async fn step(&mut self) -> Result<Duration, BackupError> {
         let result = self.import_next().await;
         let cannot_list = self.needs_listing && result.is_err();
-        self.cx.trust.set_reading_backups(!cannot_list && self.failed.len() < self.pending.len());
+        let has_tried_all = cannot_list || self.failed.len() >= self.pending.len();
+        self.cx.trust.set_has_read_backups(self.stage == Stage::WaitingForCells && has_tried_all);
         result
     }
 }
