@@ -73,7 +73,15 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     let withdrawn = restrictions::withdrawn(view.reader(), account)?;
     let of_kind = |kind| paused.iter().filter(|item| item.kind == kind).map(describe).collect();
     timers.late_revocations = of_kind(ItemKind::LateRevocation);
-    timers.paused_deliveries = paused.iter().filter(|item| item.is_delivery()).map(describe).collect();
+    for item in paused.iter().filter(|item| item.is_delivery()) {
+        let is_removed = restrictions::is_removed_webhook(view.reader(), account, item)?;
+        let warning = if is_removed {
+            " (unsubscribed: --confirm deletes its messages unless you add --restore-access)"
+        } else {
+            ""
+        };
+        timers.paused_deliveries.push(describe(item) + warning);
+    }
     timers.withdrawn_access = withdrawn.iter().map(|withdrawn| describe(&withdrawn.item)).collect();
     timers.paused_key_deletions = of_kind(ItemKind::KeyDeletion);
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();

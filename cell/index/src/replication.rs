@@ -8,7 +8,7 @@ use super::{
     record::BucketId,
     sharing::References,
     storage_class::StorageClass,
-    version::{Marks, VersionId},
+    version::{Marks, Tags, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bytes::Bytes;
@@ -70,20 +70,44 @@ pub enum Status {
     Replica,
     /// A replica whose legal hold was placed by its source, which may therefore remove it. Needs format 14.
     HeldReplica,
+    /// A replica whose owner has changed its tags. They stay until the source has other tags than those with the digest
+    /// `source_tags`, because a source also sends unchanged versions again. Needs format 15.
+    RetaggedReplica {
+        source_tags: u64,
+        is_held_by_source: bool,
+    },
 }
 
 impl Status {
+    pub fn of_replica(is_held_by_source: bool, source_tags: Option<u64>) -> Self {
+        match source_tags {
+            Some(source_tags) => Self::RetaggedReplica { source_tags, is_held_by_source },
+            None if is_held_by_source => Self::HeldReplica,
+            None => Self::Replica,
+        }
+    }
+
+    pub fn is_held_by_source(self) -> bool {
+        matches!(self, Self::HeldReplica | Self::RetaggedReplica { is_held_by_source: true, .. })
+    }
+
+    /// The digest of the source's tags, if the replica's owner has replaced them.
+    pub fn source_tags(self) -> Option<u64> {
+        let Self::RetaggedReplica { source_tags, .. } = self else { return None };
+        Some(source_tags)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Pending => "PENDING",
             Self::Completed => "COMPLETED",
             Self::Failed => "FAILED",
-            Self::Replica | Self::HeldReplica => "REPLICA",
+            Self::Replica | Self::HeldReplica | Self::RetaggedReplica { .. } => "REPLICA",
         }
     }
 
     pub fn is_replica(self) -> bool {
-        matches!(self, Self::Replica | Self::HeldReplica)
+        matches!(self, Self::Replica | Self::HeldReplica | Self::RetaggedReplica { .. })
     }
 
     /// Whether some destination still lacks the version.
@@ -127,6 +151,10 @@ impl Replication {
         };
         deciding.into_values().filter(replicates).map(|rule| &rule.destination).collect()
     }
+}
+
+pub fn tags_digest(tags: &Tags) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(tags).expect("plain data"))
 }
 
 /// Tells a version from the same one with other tags or locks.

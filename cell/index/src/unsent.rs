@@ -58,10 +58,10 @@ pub struct Origin {
 
 impl Record for Origin {
     const WHAT: &'static str = "the origin of a kept version";
-    const NEWEST: u8 = format::V14;
+    const NEWEST: u8 = format::V15;
 
     fn version(&self) -> u8 {
-        Self::NEWEST
+        if let Some(Status::RetaggedReplica { .. }) = self.replica { format::V15 } else { format::V14 }
     }
 }
 

@@ -78,6 +78,7 @@ async fn denials(
         let may_delete = |object: &DeleteObject| {
             let on = Resource::from((&request.bucket, &object.key, object.version));
             authorise(view, caller, Call::DeleteObject, bucket, on)?;
+            // The index refuses this too, but without an explanation.
             if object.version.is_some()
                 && bucket.mode.object_lock.is_some()
                 && is_paused_in(view.reader(), bucket.id, ItemKind::ObjectLocks)?

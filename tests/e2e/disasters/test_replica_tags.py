@@ -28,3 +28,7 @@ def test_replica_keeps_the_tags_of_its_owner_when_it_is_sent_again(fleet):
     wait("the lost replica", lambda: read(account.s3, "data", "later") == b"body")
     wait("the other", lambda: source.s3.head_object(Bucket="source", Key="k")["ReplicationStatus"] == "COMPLETED")
     assert account.s3.get_object_tagging(Bucket="data", Key="k")["TagSet"] == tags(level="secret")
+
+    source.s3.put_object_tagging(Bucket="source", Key="k", Tagging={"TagSet": tags(level="top")})
+    wait("the change", lambda: source.s3.head_object(Bucket="source", Key="k")["ReplicationStatus"] == "COMPLETED")
+    assert account.s3.get_object_tagging(Bucket="data", Key="k")["TagSet"] == tags(level="top")

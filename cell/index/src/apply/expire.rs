@@ -86,9 +86,6 @@ fn expire(
             let at = At { bucket, key };
             match history::old(draft, bucket, key, *version)? {
                 Some(Found::Old(object)) if selects(key, &object, false) => {
-                    if is_paused_in(draft.view(), bucket, ItemKind::ObjectLocks)? {
-                        return Err(Refusal::Locked { until: None }.into());
-                    }
                     remove(draft, state, at, object.version().name())
                 }
                 Some(Found::Marker(marker)) if !is_newest(draft, at, *version)? => {

@@ -258,6 +258,9 @@ impl Record for DeletedBucket {
 
 /// The oldest format that can express the checksum, storage class and replication status of an object.
 fn of_object(object: &Object) -> u8 {
+    if let Some(Status::RetaggedReplica { .. }) = object.replication {
+        return V15;
+    }
     if object.replication == Some(Status::HeldReplica) {
         return V14;
     }
@@ -266,7 +269,7 @@ fn of_object(object: &Object) -> u8 {
 
 impl Record for Object {
     const WHAT: &'static str = "an object";
-    const NEWEST: u8 = V14;
+    const NEWEST: u8 = V15;
 
     later_fields! { of_object;
         version: V4,
@@ -337,7 +340,7 @@ impl Record for Settings {
 impl Record for ObjectHead {
     const WHAT: &'static str = "an object's head";
     const IS_FRONT: bool = true;
-    const NEWEST: u8 = V14;
+    const NEWEST: u8 = V15;
 }
 
 impl Record for Done {

@@ -1,13 +1,14 @@
 //! The records and commands of format 15.
 
-use super::{Lines, blob};
+use super::{Lines, blob, object};
 use crate::{
     cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedRecord},
     command::{Command, Envelope},
     keys,
     manifest::Source,
-    record::Segment,
+    record::{Object, Segment},
     relocation::{Ancestry, Ranges},
+    replication::Status,
     resend::Deliveries,
     restrictions::{Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn},
 };
@@ -23,6 +24,7 @@ fn format_15_has_the_bytes_it_was_released_with() {
     let at = Timestamp(3);
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let recovery = IndexRecovery { at, last_change: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
+    lines.add("RetaggedReplica", &Object { replication: Some(Status::of_replica(true, Some(7))), ..object() });
     lines.add("Checkpoint", &LastCheckpoint::At(Timestamp(3)));
     lines.add("Recovery", &RecoveryRecord(recovery));
     let unchecked = UncheckedAccount { account, feed_end: 5, followers: vec!["a".into()], was_resident: true };

@@ -4,7 +4,9 @@
 use super::{
     Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-    statements::{self, ANY, Document},
+    inherited::{Source, denials_of},
+    rules,
+    statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
 };
 use crate::{
@@ -30,12 +32,14 @@ use bulkhead_model::{
 use bulkhead_replica::{StoreError, record::append};
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
+const DELIVERY: &str = "delivery";
 const ALIAS: &str = "kms:ResourceAliases=";
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
@@ -43,13 +47,13 @@ const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
 );
 
-/// The rows that a request can replace or delete as a whole, with the first words of their scope and their grants.
+/// The rows that a request can replace or delete as a whole, with the first word of their scope and their widest grant.
 const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
-    (ItemKind::BucketAccess, "bucket", "acl"),
-    (ItemKind::Replication, "bucket", "replica"),
-    (ItemKind::Notifications, "bucket", "events"),
-    (ItemKind::Logging, "bucket", "logs"),
-    (ItemKind::Provider, "provider", "client"),
+    (ItemKind::BucketAccess, "bucket", "any acl"),
+    (ItemKind::Replication, "bucket", rules::ANY_REPLICATION),
+    (ItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION),
+    (ItemKind::Logging, "bucket", "any logs"),
+    (ItemKind::Provider, "provider", "any client"),
 ];
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
@@ -90,7 +94,7 @@ impl Filter {
     ) -> Result<Option<Bytes>, StoreError> {
         let scope = |kind| format!("{kind} {}", String::from_utf8_lossy(&item.name));
         for (_, resource, grant) in LISTS_OF_GRANTS.into_iter().filter(|(kind, ..)| *kind == item.kind) {
-            self.widest.insert(Subject::Grant { scope: scope(resource), what: format!("{ANY}{grant}") });
+            self.widest.insert(Subject::Grant { scope: scope(resource), what: grant.into() });
         }
 
         let stored = match &value {
@@ -124,7 +128,7 @@ impl Filter {
                 edit(&stored, |key| self.kms_key(key, lacks_alias))?
             }
             ItemKind::Queue if item.is_webhook() => {
-                if !self.is_current(&scope("queue"), "delivery".into()) {
+                if !self.is_current(&scope("queue"), DELIVERY.into()) {
                     return Ok(None);
                 }
                 edit(&stored, |queue| self.dead_letters(&scope("queue"), queue))?
@@ -133,11 +137,7 @@ impl Filter {
             ItemKind::Topic => edit(&stored, |topic| self.topic(&scope("topic"), topic))?,
             ItemKind::BucketAccess => edit(&stored, |access| self.bucket_access(&scope("bucket"), access))?,
             ItemKind::Replication => edit(&stored, |replication| self.replication(&scope("bucket"), replication))?,
-            ItemKind::Notifications => edit(&stored, |Notifications(rules): &mut Notifications| {
-                rules.retain(|rule| {
-                    self.keeps(&scope("bucket"), format!("events {}", digest(&(&rule.destination, &rule.filter))))
-                });
-            })?,
+            ItemKind::Notifications => edit(&stored, |rules| self.notifications(&scope("bucket"), rules))?,
             ItemKind::BucketTags => {
                 edit(&stored, |BucketTags(tags): &mut BucketTags| self.tags(&scope("bucket"), tags))?
             }
@@ -168,6 +168,7 @@ impl Filter {
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups = self.memberships(rows, account, &id, identity.groups)?;
+        self.sources_of_denials(rows, account, &mut identity)?;
         identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
         identity.policies.retain(|policy| !policy.document.is_empty());
         if let Some(role) = &mut identity.role {
@@ -190,6 +191,23 @@ impl Filter {
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
         Ok(identity)
+    }
+
+    /// A managed policy or a group that allows nothing can only restrict an identity, so it is added again.
+    fn sources_of_denials(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        identity: &mut Identity,
+    ) -> Result<(), StoreError> {
+        for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
+            let scope = format!("{} {}", identity.id, source.name());
+            let present = source.those_that_only_deny(rows, account, names)?;
+            let mut missing = self.missing_denials(&scope, present);
+            missing.retain(|name| !names.contains(name));
+            names.extend(source.those_that_only_deny(rows, account, &missing)?);
+        }
+        Ok(())
     }
 
     fn managed_policy(&mut self, ManagedPolicy { id, versions, default, .. }: &mut ManagedPolicy) {
@@ -308,21 +326,28 @@ impl Filter {
     }
 
     fn replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
-        for rule in rules.iter_mut().filter(|rule| rule.is_enabled) {
-            let name = format!("replica {} {}", rule.destination.bucket, digest(&rule.filter));
-            let permissions = digest(&(&role, rule.destination.account));
-
-            if rule.markers != Some(false) && !self.is_current(scope, format!("{name} delete markers")) {
-                rule.markers = Some(false);
+        for rule in std::mem::take(rules) {
+            let grant = rule.is_enabled.then(|| rules::of_replication(role, &rule));
+            match grant.and_then(|grant| self.remaining_parts(scope, grant)) {
+                Some(parts) => rules.extend(rules::narrow_replication(&rule, &parts)),
+                None => rules.push(rule),
             }
-            let key = digest(&rule.destination.key);
-            if rule.named_keys == Some(true) && !self.is_current(scope, format!("{name} SSE-KMS {key}")) {
-                rule.named_keys = None;
-                rule.destination.key = None;
-            }
-            let has_same_permissions = self.is_current(scope, format!("{name} as {permissions}"));
-            rule.is_enabled = self.is_current(scope, name) && has_same_permissions;
         }
+    }
+
+    fn notifications(&mut self, scope: &str, Notifications(rules): &mut Notifications) {
+        for rule in std::mem::take(rules) {
+            match self.remaining_parts(scope, rules::of_notification(&rule)) {
+                _ if self.withdraws_all => {}
+                Some(parts) => rules.extend(rules::narrow_notification(&rule, &parts)),
+                None => rules.push(rule),
+            }
+        }
+    }
+
+    /// `None` if no part of the grant was withdrawn.
+    fn remaining_parts(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
+        (!self.is_current(scope, grant.to_string())).then(|| self.imposed.remainders(scope, &[grant]))
     }
 
     fn queue(&mut self, scope: &str, queue: &mut Queue) {
@@ -347,10 +372,10 @@ impl Filter {
     fn topic(&mut self, scope: &str, topic: &mut Topic) {
         self.tags(scope, &mut topic.tags);
         self.policy_attribute(scope, &mut topic.attributes);
-        topic.subscriptions.retain(|one| self.keeps(scope, format!("subscription {}", one.id)));
+        topic.subscriptions.retain(|one| self.keeps(scope, format!("subscription {}", one.queue)));
 
-        for Subscription { id, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
-            if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {id} {to}"))).is_some() {
+        for Subscription { queue, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
+            if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {queue} {to}"))).is_some() {
                 attributes.retain(|(name, _)| name != REDRIVE_POLICY);
             }
         }
@@ -471,26 +496,13 @@ pub fn key_deletion(key: &NamedKey) -> Subject {
     Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
 }
 
-pub fn is_key_deletion(subject: &Subject) -> bool {
-    matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
+/// Records that a webhook was unsubscribed.
+pub fn delivery(webhook: &Item) -> Subject {
+    Subject::Grant { scope: format!("queue {}", String::from_utf8_lossy(&webhook.name)), what: DELIVERY.into() }
 }
 
-/// The `Deny` statements in the inline and attached policies of an identity and its groups.
-fn denials_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<String>, StoreError> {
-    let mut documents: Vec<_> = identity.policies.iter().map(|policy| policy.document.clone()).collect();
-    for name in &identity.attached {
-        if let Some(ManagedPolicy { versions, default, .. }) = rows.row(&keys::identities::policy(account, name))? {
-            documents.extend(versions.into_iter().filter(|one| one.number == default).map(|one| one.document));
-        }
-    }
-
-    let mut denials: Vec<_> = documents.iter().flat_map(|text| Document::parse(text).denials()).collect();
-    for name in &identity.groups {
-        if let Some(group) = rows.row(&keys::identities::identity(account, IdentityKind::Group, name))? {
-            denials.extend(denials_of(rows, account, &group)?);
-        }
-    }
-    Ok(denials)
+pub fn is_key_deletion(subject: &Subject) -> bool {
+    matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
 }
 
 pub(super) fn digest(rule: &impl Serialize) -> String {

@@ -4,15 +4,22 @@
 //! the rows to comply. Requests therefore read the restrictions only for sessions, which have no rows.
 
 pub(crate) mod attributes;
+mod conditions;
 pub(crate) mod grants;
+mod inherited;
 pub mod requests;
+mod rules;
 mod statements;
 pub(crate) mod texts;
+mod values;
 pub(crate) mod withdrawals;
 
 use crate::{
     keys::{self, accounts, tags::AccountTag, within},
-    queue::{Queue, read::rows},
+    queue::{
+        Queue,
+        read::{rows, topics},
+    },
     record::BucketId,
 };
 use bulkhead_model::{
@@ -56,10 +63,22 @@ pub struct StoredRestriction {
 }
 
 impl StoredRestriction {
-    /// Whether a cell that lacks this entry may drop versions or messages that it should have kept.
+    /// Whether a cell that lacks this entry may drop versions or messages that it should have kept, by itself or at the
+    /// request of somebody who has lost access.
     pub fn affects_retention(&self) -> bool {
+        let is_revocation = match &self.subject {
+            Subject::DeletedKey(_) | Subject::DisabledKey(_) | Subject::Session(_) | Subject::RoleSessions(_) => true,
+            Subject::Grant { what, .. }
+                if ["policy ", "group ", "acl ", "client "].iter().any(|kind| what.starts_with(kind)) =>
+            {
+                true
+            }
+            Subject::Grant { what, .. } | Subject::Denial { what, .. } => statements::parse(what)["Effect"].is_string(),
+            _ => false,
+        };
         let settings = [attributes::VERSIONING, attributes::LIFECYCLE, attributes::MESSAGE_RETENTION];
-        settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
+        is_revocation && !self.entry.is_lifted
+            || settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }
 
@@ -191,6 +210,18 @@ pub fn is_paused(
 pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Result<bool, StoreError> {
     let Some(state) = keys::buckets::state(bucket).get(view)? else { return Ok(false) };
     is_paused(view, state.owner, kind, state.name)
+}
+
+/// Whether the item is a webhook whose subscription was withdrawn.
+pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) -> Result<bool, StoreError> {
+    let is_withdrawn = entry(view, account, &grants::delivery(item))?.is_some_and(|entry| !entry.is_lifted)
+        || keys::restrictions::withdrawn(account, item).get(view)?.is_some();
+    if !item.is_webhook() || !is_withdrawn {
+        return Ok(false);
+    }
+
+    let mut subscriptions = topics(view, account)?.into_iter().flat_map(|topic| topic.subscriptions);
+    Ok(subscriptions.all(|subscription| subscription.queue.as_bytes() != item.name))
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

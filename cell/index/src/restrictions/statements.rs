@@ -1,17 +1,24 @@
 //! Splits stored policies into statements, and compares them. Replicas must agree on the results, so any change here
 //! needs a new format.
 
-use serde_json::{Map, Value};
+use super::{
+    conditions,
+    values::{VARIABLE, all_values, common_values, includes_values, is_outside, items, list, other_values},
+};
+use serde_json::{Map, Value, json};
 
 /// The version of the policy language that has variables.
 const VERSION: &str = "2012-10-17";
-const VARIABLE: &str = "${";
 const ESCAPED_VARIABLE: &str = "${$}{";
 /// A condition that is never met.
 const NEVER: &str = r#"{"DateLessThan":{"aws:CurrentTime":"1971-01-01T00:00:00Z"}}"#;
 /// Precedes the first word of some grants that are not statements, and then stands for all of them.
 pub const ANY: &str = "any ";
-const LISTS: [&str; 3] = ["Action", "Resource", "Principal"];
+const LISTS: [&str; 3] = ["Action", "Resource", PRINCIPAL];
+const OPPOSITES: [[&str; 2]; 2] = [["Action", "NotAction"], ["Resource", "NotResource"]];
+const CONDITION: &str = "Condition";
+const PRINCIPAL: &str = "Principal";
+const PRINCIPAL_ARN: &str = "aws:PrincipalArn";
 
 pub struct Document {
     fields: Map<String, Value>,
@@ -41,7 +48,7 @@ impl Document {
     /// Keeps a policy valid that must have a statement, but may allow nothing.
     pub fn disable(&mut self) {
         for statement in self.statements.iter_mut().filter_map(Value::as_object_mut) {
-            statement.insert("Condition".into(), serde_json::from_str(NEVER).expect("valid JSON"));
+            statement.insert(CONDITION.into(), serde_json::from_str(NEVER).expect("valid JSON"));
         }
     }
 
@@ -80,130 +87,114 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
         return narrow.as_str().is_some_and(|grant| grant.starts_with(kind));
     }
 
-    let (Value::Object(wide), Value::Object(narrow)) = (wide, narrow) else { return wide == narrow };
-    wide.iter().all(|(name, value)| {
-        let is_list = LISTS.contains(&name.as_str());
-        narrow.get(name).is_some_and(|other| value == other || is_list && includes_values(value, other))
-    })
+    match wide {
+        Value::Object(fields) => fields.iter().all(|(name, value)| includes_field(name, value, narrow)),
+        _ => wide == narrow,
+    }
+}
+
+fn includes_field(name: &str, wide: &Value, narrow: &Value) -> bool {
+    match (name, narrow.get(name), opposite(name).and_then(|name| narrow.get(name))) {
+        (CONDITION, ..) => conditions::includes(wide, &narrow[CONDITION]),
+        (PRINCIPAL, Some(values), _) => includes_values(wide, values) || names_delegates(wide, narrow),
+        ("Action" | "Resource", Some(values), _) => includes_values(wide, values),
+        ("Action" | "Resource", _, Some(_)) => includes_values(wide, &"*".into()),
+        ("NotAction" | "NotResource", Some(excluded), _) => includes_values(excluded, wide),
+        (_, None, Some(values)) => items(values).iter().all(|value| is_outside(value, wide)),
+        (_, value, _) => value == Some(wide),
+    }
+}
+
+fn opposite(name: &str) -> Option<&'static str> {
+    OPPOSITES
+        .into_iter()
+        .flat_map(|[one, other]| [(one, other), (other, one)])
+        .find(|pair| pair.0 == name)
+        .map(|pair| pair.1)
 }
 
 /// Whether `statement` evidently allows some of `withdrawn`, perhaps under a condition that `withdrawn` lacked.
 pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
-    overlaps(statement, &with_condition_of(withdrawn, statement))
+    conditions::tests_same_keys(&statement[CONDITION], &withdrawn[CONDITION])
+        && common_fields(statement, withdrawn).is_some()
 }
 
-/// Whether two statements differ only in their lists, and evidently allow something in common.
-fn overlaps(one: &Value, other: &Value) -> bool {
-    let (Value::Object(one), Value::Object(other)) = (one, other) else { return false };
-    one.len() == other.len()
-        && one.iter().all(|(name, value)| {
-            other
-                .get(name)
-                .is_some_and(|other| value == other || LISTS.contains(&name.as_str()) && share_value(value, other))
-        })
+/// The statements that allow what both of these evidently allow.
+pub fn intersection(one: &Value, other: &Value) -> Vec<Value> {
+    let through_account = |accounts: &Value, users: &Value| common_fields(accounts, &delegated(users, accounts)?);
+    [common_fields(one, other), through_account(one, other), through_account(other, one)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
-/// The part of `statement` that `other` evidently allows too.
-pub fn intersection(statement: &Value, other: &Value) -> Option<Value> {
-    let mut common = with_condition_of(statement, other);
-    if !overlaps(&common, &with_condition_of(other, statement)) {
-        return None;
-    }
-    for (name, values) in common.as_object_mut()?.iter_mut().filter(|(name, _)| LISTS.contains(&name.as_str())) {
-        *values = common_values(values, &other[name.as_str()])?;
-    }
-    Some(common)
-}
-
-/// Gives a statement without a condition that of `other`.
-fn with_condition_of(statement: &Value, other: &Value) -> Value {
-    let mut narrowed = statement.clone();
-    if let Some((fields, condition)) = narrowed.as_object_mut().zip(other.get("Condition")) {
-        fields.entry("Condition").or_insert_with(|| condition.clone());
-    }
-    narrowed
-}
-
-/// The parts of `statement` whose actions, resources or principals do not occur in `other`.
-pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
-    let without = |name: &str| {
-        let rest = other_values(statement.get(name)?, other.get(name)?)?;
-        let mut part = statement.clone();
-        part[name] = rest;
-        Some(part)
-    };
-    LISTS.into_iter().filter_map(without).collect()
-}
-
-fn other_values(own: &Value, other: &Value) -> Option<Value> {
-    if let Value::Object(principals) = own {
-        let other = other.as_object()?;
-        let of_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
-            Some(other) => Some((kind.clone(), other_values(values, other)?)),
-            None => Some((kind.clone(), values.clone())),
-        };
-        let rest: Map<_, _> = principals.iter().filter_map(of_kind).collect();
-        return (!rest.is_empty()).then_some(Value::Object(rest));
-    }
-
-    let rest: Vec<_> = items(own).iter().filter(|value| !share_value(value, other)).cloned().collect();
-    (!rest.is_empty()).then_some(Value::Array(rest))
-}
-
-fn common_values(own: &Value, other: &Value) -> Option<Value> {
-    if includes_values(own, other) {
-        return Some(other.clone());
-    }
-    if includes_values(other, own) {
-        return Some(own.clone());
-    }
-    if let Value::Object(principals) = own {
-        let of_kind =
-            |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
-        let common: Map<_, _> = principals.iter().filter_map(of_kind).collect();
-        return (!common.is_empty()).then_some(Value::Object(common));
-    }
-
-    let mut common: Vec<_> = items(own).iter().filter(|value| includes_values(other, value)).cloned().collect();
-    for value in items(other) {
-        if includes_values(own, value) && !common.contains(value) {
-            common.push(value.clone());
+fn common_fields(one: &Value, other: &Value) -> Option<Value> {
+    let mut common = Map::new();
+    for (own, other) in [(one, other), (other, one)] {
+        for (name, values) in own.as_object()? {
+            if common.contains_key(name) {
+                continue;
+            }
+            let value = match (name.as_str(), other.get(name), opposite(name).and_then(|name| other.get(name))) {
+                (CONDITION, ..) => conditions::intersection(values, &other[CONDITION])?,
+                ("Action" | "Resource" | PRINCIPAL, Some(theirs), _) => common_values(values, theirs)?,
+                ("NotAction" | "NotResource", Some(theirs), _) => all_values(values, theirs),
+                // Of a list and an exclusion, only one remains.
+                ("NotAction" | "NotResource", _, Some(theirs)) if includes_values(theirs, &"*".into()) => {
+                    values.clone()
+                }
+                ("Action" | "Resource", _, Some(excluded)) if !includes_values(values, &"*".into()) => {
+                    let rest: Vec<_> = items(values).iter().filter(|one| is_outside(one, excluded)).cloned().collect();
+                    (!rest.is_empty()).then_some(rest)?.into()
+                }
+                (_, None, Some(_)) => continue,
+                (_, theirs, _) => theirs.filter(|theirs| *theirs == values)?.clone(),
+            };
+            common.insert(name.clone(), value);
         }
     }
-    (!common.is_empty()).then_some(Value::Array(common))
+    Some(common.into())
 }
 
-fn share_value(one: &Value, other: &Value) -> bool {
-    if let (Value::Object(one), Value::Object(other)) = (one, other) {
-        return one.iter().any(|(kind, values)| other.get(kind).is_some_and(|other| share_value(values, other)));
+/// A grant to an account also needs an identity policy, and a grant to one of its users or roles does not. Their common
+/// part is therefore a grant to the account, with a condition on the principal's ARN.
+fn delegated(users: &Value, accounts: &Value) -> Option<Value> {
+    let account_of = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
+    let is_account = |name: &&str| name.ends_with(":root") || name.bytes().all(|byte| byte.is_ascii_digit());
+    let roots: Vec<_> = principals(&accounts[PRINCIPAL]).filter(is_account).collect();
+    let is_member = |arn: &&str| !is_account(arn) && roots.iter().any(|root| account_of(root) == account_of(arn));
+    let members: Vec<_> = principals(&users[PRINCIPAL]).filter(is_member).collect();
+    if members.is_empty() {
+        return None;
     }
-    items(one).iter().any(|value| includes_values(other, value))
-        || items(other).iter().any(|value| includes_values(one, value))
+
+    let mut statement = users.clone();
+    statement[PRINCIPAL] = json!({ "AWS": roots });
+    statement[CONDITION] =
+        conditions::intersection(&json!({ "ArnEquals": { PRINCIPAL_ARN: members } }), &users[CONDITION])?;
+    Some(statement)
 }
 
-fn includes_values(wide: &Value, narrow: &Value) -> bool {
-    if let Value::Object(principals) = narrow {
-        let includes_kind = |(kind, values)| wide.get(kind).is_some_and(|wide| includes_values(wide, values));
-        return wide == "*" || principals.iter().all(includes_kind);
-    }
+/// Whether `statement` is a grant to accounts that only the `named` users and roles can use.
+fn names_delegates(named: &Value, statement: &Value) -> bool {
+    let delegates = list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
+    delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
+}
 
-    let matches = |pattern: &Value, value: &Value| {
-        let prefix = pattern.as_str().and_then(|pattern| pattern.strip_suffix('*'));
-        let name = value.as_str().or(value[0].as_str());
-        pattern == value || prefix.zip(name).is_some_and(|(prefix, name)| name.starts_with(prefix))
+fn principals(principal: &Value) -> impl Iterator<Item = &str> {
+    items(&principal["AWS"]).iter().filter_map(|name| name.as_str().or(name[0].as_str()))
+}
+
+/// The parts of `statement` whose actions, resources, principals or condition values do not occur in `other`.
+pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
+    let lists =
+        LISTS.into_iter().filter_map(|name| Some((name, other_values(statement.get(name)?, other.get(name)?)?)));
+    let conditions = conditions::differences(&statement[CONDITION], &other[CONDITION]).map(|rest| (CONDITION, rest));
+
+    let with = |(name, rest): (&str, Value)| {
+        let mut part = statement.clone();
+        part[name] = rest;
+        part
     };
-    items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
-}
-
-/// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.
-fn items(value: &Value) -> &[Value] {
-    let is_pair = |arn: &str, both: &str| !arn.starts_with("arn:aws:s3:") && both.starts_with(&format!("{arn} "));
-    match list(value) {
-        [Value::String(arn), Value::String(both)] if is_pair(arn, both) => std::slice::from_ref(value),
-        all => all,
-    }
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    lists.chain(conditions).map(with).collect()
 }

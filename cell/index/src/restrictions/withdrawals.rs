@@ -10,7 +10,7 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
     let mut remaining = BTreeMap::<_, Vec<_>>::new();
     for subject in after {
         if let Subject::Grant { scope, what } = subject {
-            remaining.entry(scope).or_default().push((what, parse(what)));
+            remaining.entry(scope).or_default().push((what, parse(what), !before.contains(subject)));
         }
     }
 
@@ -30,13 +30,17 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         };
         let grant = parse(withdrawn);
         let others = || remaining.get(scope).into_iter().flatten();
-        if others().any(|(_, other)| includes(other, &grant)) {
+        if others().any(|(_, other, _)| includes(other, &grant)) {
             continue;
         }
 
         changes.push((removed.clone(), true));
-        let parts = others().filter(|(_, other)| includes(&grant, other) || allows_part_of(other, &grant));
-        let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
+        let parts = others().filter(|(_, other, is_new)| {
+            includes(&grant, other)
+                || allows_part_of(other, &grant)
+                || *is_new && !intersection(other, &grant).is_empty()
+        });
+        let mut parts: Vec<_> = parts.map(|(what, ..)| what.as_str()).collect();
         if parts.is_empty() && grant.is_object() {
             parts.push(NOTHING);
         }
@@ -64,7 +68,8 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
         let Subject::Remainder { scope, withdrawn, what } = subject else { continue };
         let grant = |what: &str| Subject::Grant { scope: scope.clone(), what: what.into() };
         let Some(withdrawal) = known.grants.get(scope).and_then(|grants| grants.get(withdrawn)) else { continue };
-        if withdrawn == ANY_STATEMENT || new.is_imposed(&grant(withdrawn)) == Some(false) {
+        let is_widest = withdrawal.grant.as_object().is_some_and(|fields| fields.len() == 1);
+        if is_widest || new.is_imposed(&grant(withdrawn)) == Some(false) {
             continue;
         }
 
@@ -74,13 +79,13 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
             .flat_map(|one| &one.remainders)
             .filter(|part| withdrawal.remainders.contains(part) || includes(&withdrawal.grant, part));
         for ours in parts.filter(|ours| **ours != theirs) {
-            let common = intersection(ours, &theirs).map(|common| canonical(&common));
+            let common = intersection(ours, &theirs);
             let both = [ours, &theirs].into_iter().filter(|kept| kept.is_object()).map(canonical);
             // A part that was changed again has its own entry.
             let is_current =
                 |kept: &String| new.get(&grant(kept)).is_none() && own.is_imposed(&grant(kept)) != Some(true);
             for kept in both.filter(is_current) {
-                subjects.extend(common.as_deref().map(|common| remainder(scope, &kept, common)));
+                subjects.extend(common.iter().map(|part| remainder(scope, &kept, &canonical(part))));
                 // The other cell has not withdrawn what was added to the statement.
                 let added = differences(&parse(&kept), &withdrawal.grant);
                 subjects.extend(added.iter().map(|part| remainder(scope, &kept, &canonical(part))));
@@ -150,8 +155,8 @@ impl Withdrawals {
         let grants: Vec<_> = statements.iter().map(|statement| parse(&canonical(statement))).collect();
         let all = self.of(scope).flat_map(|one| &one.remainders);
 
-        let kept = all.flat_map(|rest| grants.iter().map(move |grant| (rest, grant))).filter_map(|(rest, grant)| {
-            if includes(grant, rest) { Some(rest.clone()) } else { intersection(grant, rest) }
+        let kept = all.flat_map(|rest| grants.iter().map(move |grant| (rest, grant))).flat_map(|(rest, grant)| {
+            if includes(grant, rest) { vec![rest.clone()] } else { intersection(grant, rest) }
         });
 
         // The tenant may have added these to a statement before its withdrawal arrived.
@@ -171,5 +176,88 @@ impl Withdrawals {
 
     fn of(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
         self.grants.get(scope).into_iter().flat_map(BTreeMap::values)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::Timestamp;
+    use serde_json::json;
+
+    /// What comes back of the first statement, after each has been replaced with the next one.
+    fn recover(history: &[&Value]) -> Vec<Value> {
+        let grants = |statement: &Value| [Subject::Grant { scope: "a".into(), what: canonical(statement) }].into();
+        let mut record = Restrictions::default();
+        for (at, pair) in (1..).zip(history.windows(2)) {
+            for (subject, is_imposed) in between(&grants(pair[0]), &grants(pair[1])) {
+                record.set(subject, is_imposed, Timestamp(at));
+            }
+        }
+
+        let withdrawals = Withdrawals::new(&record);
+        let first = vec![history[0].clone()];
+        if withdrawals.is_withdrawn("a", history[0]) { withdrawals.remainders("a", &first) } else { first }
+    }
+
+    fn when(operator: &str, values: impl Into<Value>) -> Value {
+        json!({ "Condition": { operator: { "key": values.into() } } })
+    }
+
+    fn assert_common_part(one: &Value, other: &Value, common: &Value) {
+        let unrelated = json!({ "Rule": "unrelated" });
+        for (before, after) in [(one, other), (other, one)] {
+            let [recovered] = &recover(&[before, after])[..] else { panic!("{before} was replaced with {after}") };
+            assert!(includes(recovered, common) && includes(common, recovered), "{recovered} is not {common}");
+            assert!(recover(&[before, after, &unrelated]).is_empty(), "{after} was removed too");
+        }
+    }
+
+    #[test]
+    fn statement_that_was_narrowed_or_widened_comes_back_narrow() {
+        for (wide, narrow) in [
+            (when("IpAddress", "10.0.0.0/8"), when("IpAddress", "10.1.2.3")),
+            (when("NotIpAddress", "2001:db8:1::/48"), when("NotIpAddress", "2001:db8::/32")),
+            (when("StringEquals", ["a", "b"]), when("StringEquals", "a")),
+            (when("StringNotEquals", "a"), when("StringNotEquals", ["a", "b"])),
+            (when("StringLike", "repo:*:main"), when("StringLike", "repo:app:main")),
+            (when("NumericLessThan", 100), when("NumericLessThan", "20")),
+            (when("DateGreaterThan", "2026-01-01T00:00:00Z"), when("DateGreaterThan", "2027-01-01T00:00:00Z")),
+            (json!({ "Action": "*" }), json!({ "NotAction": "iam:*" })),
+            (json!({ "NotAction": "iam:*" }), json!({ "NotAction": ["iam:*", "kms:*"] })),
+            (json!({ "NotAction": "iam:*" }), json!({ "Action": "s3:*" })),
+            (json!({ "Resource": "data/*.csv" }), json!({ "Resource": "data/new/*.csv" })),
+        ] {
+            assert!(!includes(&narrow, &wide), "{narrow} includes {wide}");
+            assert_common_part(&wide, &narrow, &narrow);
+        }
+    }
+
+    #[test]
+    fn statement_that_was_replaced_comes_back_with_the_common_part() {
+        let equals = |values: &[&str]| when("StringEquals", values);
+        assert_common_part(&equals(&["a", "b"]), &equals(&["b", "c"]), &equals(&["b"]));
+
+        let both = json!({ "Condition": { "Bool": { "key": true }, "StringEquals": { "key": "a" } } });
+        assert_common_part(&when("Bool", true), &equals(&["a"]), &both);
+
+        let account = json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } });
+        let user = json!({ "Principal": { "AWS": ["arn:aws:iam::1:user/a", "arn:aws:iam::1:user/a ID"] } });
+        let mut delegated = account.clone();
+        delegated["Condition"] = json!({ "ArnEquals": { "aws:PrincipalArn": "arn:aws:iam::1:user/a" } });
+        assert_common_part(&account, &user, &delegated);
+    }
+
+    #[test]
+    fn statement_without_an_evident_common_part_is_left_out() {
+        for (before, after) in [
+            (when("IpAddress", "10.0.0.0/8"), when("IpAddress", "11.0.0.0/8")),
+            (when("StringEquals", "ab"), when("StringEquals", "a*")),
+            (json!({ "Action": "IAM:GetUser" }), json!({ "NotAction": "iam:*" })),
+            (json!({ "Resource": "aba" }), json!({ "Resource": "ab*ba" })),
+            (json!({ "Principal": { "AWS": "1" } }), json!({ "Principal": { "AWS": "arn:aws:iam::2:user/a" } })),
+        ] {
+            assert!(recover(&[&before, &after]).is_empty(), "{before} was replaced with {after}");
+        }
     }
 }

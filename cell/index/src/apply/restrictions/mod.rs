@@ -2,11 +2,11 @@
 
 pub(super) mod objects;
 pub(super) mod protections;
-pub(super) mod replica_tags;
 mod rows;
 mod sessions;
 mod tags;
 pub(super) mod track;
+mod webhooks;
 
 use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
 use crate::{
@@ -275,9 +275,13 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
             if std::mem::take(&mut is_first) {
                 finalize_confirmed(draft, *account)?;
             }
-            draft.put_or_delete(*family, key, restricted);
+            let is_kept =
+                filter.is_late && restricted.is_none() && webhooks::has_accepted_messages(draft, *account, item)?;
+            if !is_kept {
+                draft.put_or_delete(*family, key, restricted);
+            }
             draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
-            if !item.is_webhook() {
+            if is_kept || !item.is_webhook() {
                 draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
             }
             identities::next_revision(draft, *account)?;
@@ -289,7 +293,7 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
 /// Makes the withdrawals final that an operator has confirmed, so that undoing later ones does not undo them too.
 fn finalize_confirmed(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
     for Withdrawn { item, .. } in restrictions::withdrawn(draft.view(), account)? {
-        // A withdrawn webhook is never paused. It has no effect without its subscription.
+        // A deleted webhook is not paused. It has no effect without its subscription.
         if !item.is_webhook() && draft.get(&keys::restrictions::paused(account, &item))?.is_none() {
             draft.delete(keys::restrictions::withdrawn(account, &item));
         }
@@ -316,10 +320,13 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
     for item in restrictions::paused(draft.view(), account)? {
         let row = ItemRow::of(draft, account, item.clone())?;
         let is_protection = matches!(item.kind, ItemKind::ObjectProtection | ItemKind::ObjectLocks);
-        let is_confirmed = match row {
-            Some(row) => is_selected(&row),
+        let is_confirmed = match &row {
+            Some(row) => is_selected(row),
             None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
         };
+        if let Some(row) = row.filter(|_| is_confirmed && item.is_webhook()) {
+            webhooks::confirm(draft, &row, restores_access)?;
+        }
         if is_confirmed && !item.is_object_access() && !item.is_unsent() {
             draft.delete(keys::restrictions::paused(account, &item));
         }

@@ -5,11 +5,12 @@ use crate::{
     apply::{Decision, draft::Draft, locks, restrictions, usage},
     bookkeeping::BucketState,
     command::{Done, ObjectChange, Refusal},
+    format::V15,
     history::{self, Found},
     keys::{Row, objects, versions},
     notification::{Kind, ObjectEvent},
     record::Object,
-    replication::{Selected, Status},
+    replication::{Selected, Status, tags_digest},
     restrictions::ItemKind,
     unsent::Locks,
     version::{Marks, VersionName},
@@ -62,16 +63,16 @@ pub(in crate::apply) fn change_marks(
     // ACLs are not replicated, nor are objects from before the rules.
     let is_replicated =
         !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| !status.is_replica());
-    if matches!(change, ObjectChange::LegalHold(_)) && object.replication == Some(Status::HeldReplica) {
-        // The hold is the owner's from now on.
-        object.replication = Some(Status::Replica);
+    if let Some(status) = object.replication.as_mut().filter(|status| status.is_replica()) {
+        // The hold or the tags are the owner's from now on.
+        let is_held_by_source = status.is_held_by_source() && !matches!(change, ObjectChange::LegalHold(_));
+        let is_retagged = matches!(change, ObjectChange::Tags(_)) && draft.cell_format >= V15;
+        let source_tags = status.source_tags().or(is_retagged.then(|| tags_digest(&object.marks.tags)));
+        *status = Status::of_replica(is_held_by_source, source_tags);
     }
     let before = object.marks.clone();
     restrictions::objects::track_unseen(draft, &state, &before, &change)?;
     set(&mut object.marks, change, draft.time())?;
-    if object.marks.tags != before.tags && object.replication.is_some_and(Status::is_replica) {
-        restrictions::replica_tags::track(draft, &state)?;
-    }
     if is_replicated {
         object.replication =
             status(draft, (at.bucket, &state), Selected::object(at.key, &object))?.or(object.replication);
@@ -96,22 +97,25 @@ pub(in crate::apply) fn update_replica(
 ) -> Decision<()> {
     let Marks { tags, retention, legal_hold, .. } = with_default_retention(state, source.marks, source.modified)?;
     let (row, mut replica) = with_row(at, found).ok_or(Refusal::NotImported)?;
-    if !replica.replication.is_some_and(Status::is_replica) || replica.etag != source.etag {
+    let Some(status) = replica.replication.filter(|status| status.is_replica() && replica.etag == source.etag) else {
         return Err(Refusal::NotImported.into());
-    }
+    };
     let (now, before) = (draft.time(), replica.marks.clone());
-    let tags = restrictions::replica_tags::receive(draft, state, &replica, tags)?;
-    set(&mut replica.marks, ObjectChange::Tags(tags), now)?;
+    let unchanged_tags = status.source_tags().filter(|digest| *digest == tags_digest(&tags));
+    if unchanged_tags.is_none() {
+        set(&mut replica.marks, ObjectChange::Tags(tags), now)?;
+    }
     match set(&mut replica.marks, ObjectChange::Retention { retention, bypass: false }, now) {
         // The replica keeps a retention that the source's would shorten.
         Ok(()) | Err(Refusal::Locked { .. }) => {}
         Err(refusal) => return Err(refusal.into()),
     }
-    let is_held_by_owner = replica.marks.legal_hold && replica.replication == Some(Status::Replica);
+    let is_held_by_owner = replica.marks.legal_hold && !status.is_held_by_source();
     if !is_held_by_owner || holds == Holds::Overwritten {
         set(&mut replica.marks, ObjectChange::LegalHold(legal_hold), now)?;
-        replica.replication = Some(holds.status(legal_hold));
     }
+    let is_held_by_source = !is_held_by_owner && holds.status(legal_hold).is_held_by_source();
+    replica.replication = Some(Status::of_replica(is_held_by_source, unchanged_tags));
     store(draft, (at, state), row, &replica, &before)
 }
 

@@ -14,6 +14,7 @@ use crate::{
         versions::{self, Kind},
     },
     record::{Object, Usage},
+    restrictions::{ItemKind, is_paused_in},
     version::{Marker, Version, VersionId, VersionName, Versioning},
 };
 
@@ -120,6 +121,13 @@ pub(super) fn remove(
 ) -> Decision<(Deleted, Usage)> {
     let deleted = |is_marker| Deleted { version: Some(name), is_marker };
     let found = history::find(draft, at.bucket, at.key, name)?;
+    // A recovery may have lost the lock of any version in the bucket.
+    if matches!(found, Some(Found::Current(_) | Found::Old(_)))
+        && is_paused_in(draft.view(), at.bucket, ItemKind::ObjectLocks)?
+    {
+        return Err(Refusal::Locked { until: None }.into());
+    }
+
     match found {
         None => {
             check(None)?;

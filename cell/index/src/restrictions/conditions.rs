@@ -1,0 +1,103 @@
+//! Compares the conditions of statements. Replicas must agree on the results.
+//!
+//! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
+//! negated operator, none of them. A missing condition is `null`.
+
+use super::values::{all_values, includes_pattern, list};
+use serde_json::Value;
+use std::{cmp::Ordering, net::IpAddr};
+
+/// Whether every request that meets `narrow` evidently meets `wide`.
+pub fn includes(wide: &Value, narrow: &Value) -> bool {
+    tests(wide).all(|(operator, key, own)| {
+        let Some(other) = narrow[operator].get(key) else { return false };
+        let (more, fewer) = if is_negated(operator) { (other, own) } else { (own, other) };
+        list(fewer).iter().all(|value| is_among(operator, value, more))
+    })
+}
+
+/// Whether `condition` has a test for each operator and key of `other`.
+pub fn tests_same_keys(condition: &Value, other: &Value) -> bool {
+    tests(other).all(|(operator, key, _)| condition[operator].get(key).is_some())
+}
+
+/// A condition that is met only if both of these are.
+pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
+    let mut both = one.clone();
+    for (operator, key, theirs) in tests(other) {
+        both[operator][key] = match one[operator].get(key).filter(|own| *own != theirs) {
+            None => theirs.clone(),
+            Some(own) if is_negated(operator) => all_values(own, theirs),
+            Some(own) => {
+                let shared = |values, others| {
+                    list(values).iter().filter(|one| is_among(operator, one, others)).cloned().collect()
+                };
+                Some(all_values(&shared(own, theirs), &shared(theirs, own)))
+                    .filter(|common| !list(common).is_empty())?
+            }
+        };
+    }
+    Some(both)
+}
+
+/// The parts of `condition` in which one test has only the values that `other` lacks.
+pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Value> {
+    tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(move |(operator, key, own)| {
+        let theirs = other[operator].get(key)?;
+        let is_shared =
+            |value| is_among(operator, value, theirs) || list(theirs).iter().any(|one| is_among(operator, one, value));
+        let rest: Vec<_> = list(own).iter().filter(|value| !is_shared(*value)).cloned().collect();
+
+        let mut part = condition.clone();
+        part[operator][key] = (!rest.is_empty()).then_some(rest)?.into();
+        Some(part)
+    })
+}
+
+/// The operator, key and values of each test.
+fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
+    condition.as_object().into_iter().flatten().flat_map(|(operator, keys)| {
+        keys.as_object().into_iter().flatten().map(move |(key, values)| (operator, key, values))
+    })
+}
+
+fn is_negated(operator: &str) -> bool {
+    operator.contains("Not")
+}
+
+/// Whether one of `values` matches every request that `value` matches.
+fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let narrow = text(value);
+
+    list(values).iter().map(text).any(|wide| {
+        wide == narrow
+            || (operator.contains("Like") || operator.contains("Arn")) && includes_pattern(&wide, &narrow)
+            || operator.contains("IpAddress") && includes_network(&wide, &narrow)
+            || operator.contains("LessThan") && compare(&wide, &narrow) == Some(Ordering::Greater)
+            || operator.contains("GreaterThan") && compare(&wide, &narrow) == Some(Ordering::Less)
+    })
+}
+
+/// Compares two integers, or two times in UTC that have the same precision.
+fn compare(one: &str, other: &str) -> Option<Ordering> {
+    if one.len() == other.len() && one.ends_with('Z') && other.ends_with('Z') {
+        return Some(one.cmp(other));
+    }
+    Some(one.parse::<i64>().ok()?.cmp(&other.parse().ok()?))
+}
+
+fn includes_network(wide: &str, narrow: &str) -> bool {
+    network_bits(wide).zip(network_bits(narrow)).is_some_and(|(wide, narrow)| narrow.starts_with(&wide))
+}
+
+/// The IP version of a network, followed by the bits of its prefix.
+fn network_bits(network: &str) -> Option<String> {
+    let (address, length) = network.split_once('/').unwrap_or((network, "128"));
+    let mut bits = match address.parse().ok()? {
+        IpAddr::V4(address) => format!("4{:032b}", address.to_bits()),
+        IpAddr::V6(address) => format!("6{:0128b}", address.to_bits()),
+    };
+    bits.truncate(1 + usize::from(length.parse::<u8>().ok()?));
+    Some(bits)
+}

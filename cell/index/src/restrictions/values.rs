@@ -1,0 +1,104 @@
+//! Compares lists of actions, resources or principals. Replicas must agree on the results.
+
+use serde_json::{Map, Value};
+
+pub const VARIABLE: &str = "${";
+
+pub fn other_values(own: &Value, other: &Value) -> Option<Value> {
+    if let Value::Object(principals) = own {
+        let other = other.as_object()?;
+        let of_kind = |(kind, values): (&String, &Value)| match other.get(kind) {
+            Some(other) => Some((kind.clone(), other_values(values, other)?)),
+            None => Some((kind.clone(), values.clone())),
+        };
+        let rest: Map<_, _> = principals.iter().filter_map(of_kind).collect();
+        return (!rest.is_empty()).then_some(Value::Object(rest));
+    }
+
+    let rest: Vec<_> = items(own).iter().filter(|value| !share_value(value, other)).cloned().collect();
+    (!rest.is_empty()).then_some(Value::Array(rest))
+}
+
+pub fn common_values(own: &Value, other: &Value) -> Option<Value> {
+    if includes_values(own, other) {
+        return Some(other.clone());
+    }
+    if includes_values(other, own) {
+        return Some(own.clone());
+    }
+    if let Value::Object(principals) = own {
+        let of_kind =
+            |(kind, values): (&String, &Value)| Some((kind.clone(), common_values(values, other.get(kind)?)?));
+        let common: Map<_, _> = principals.iter().filter_map(of_kind).collect();
+        return (!common.is_empty()).then_some(Value::Object(common));
+    }
+
+    let mut common: Vec<_> = items(own).iter().filter(|value| includes_values(other, value)).cloned().collect();
+    for value in items(other) {
+        if includes_values(own, value) && !common.contains(value) {
+            common.push(value.clone());
+        }
+    }
+    (!common.is_empty()).then_some(Value::Array(common))
+}
+
+fn share_value(one: &Value, other: &Value) -> bool {
+    if let (Value::Object(one), Value::Object(other)) = (one, other) {
+        return one.iter().any(|(kind, values)| other.get(kind).is_some_and(|other| share_value(values, other)));
+    }
+    items(one).iter().any(|value| includes_values(other, value))
+        || items(other).iter().any(|value| includes_values(one, value))
+}
+
+pub fn includes_values(wide: &Value, narrow: &Value) -> bool {
+    if let Value::Object(principals) = narrow {
+        let includes_kind = |(kind, values)| wide.get(kind).is_some_and(|wide| includes_values(wide, values));
+        return wide == "*" || principals.iter().all(includes_kind);
+    }
+
+    let matches = |pattern: &Value, value: &Value| {
+        let name = value.as_str().or(value[0].as_str());
+        pattern == value || pattern.as_str().zip(name).is_some_and(|(pattern, name)| includes_pattern(pattern, name))
+    };
+    items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
+}
+
+/// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.
+pub fn items(value: &Value) -> &[Value] {
+    let is_pair = |arn: &str, both: &str| !arn.starts_with("arn:aws:s3:") && both.starts_with(&format!("{arn} "));
+    match list(value) {
+        [Value::String(arn), Value::String(both)] if is_pair(arn, both) => std::slice::from_ref(value),
+        all => all,
+    }
+}
+
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// The elements of either list.
+pub fn all_values(one: &Value, other: &Value) -> Value {
+    let added = items(other).iter().filter(|value| !items(one).contains(value));
+    items(one).iter().chain(added).cloned().collect()
+}
+
+/// Whether the pattern `wide` evidently matches everything that `narrow` does.
+pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
+    if wide.contains(VARIABLE) || narrow.contains(VARIABLE) {
+        return wide == narrow || wide.strip_suffix('*').is_some_and(|prefix| narrow.starts_with(prefix));
+    }
+
+    let Some((first, rest)) = wide.split_once('*') else { return wide == narrow };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let Some(inner) = narrow.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
+    middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+}
+
+/// Whether no pattern in `excluded` can match anything that `value` matches.
+pub fn is_outside(value: &Value, excluded: &Value) -> bool {
+    let may_match = |pattern: &Value, other: &Value| {
+        let [pattern, other] = [pattern, other].map(|text| text.as_str().unwrap_or("*").to_ascii_lowercase());
+        pattern.split_once(['*', '?', '$']).map_or(pattern == other, |(prefix, _)| other.starts_with(prefix))
+    };
+    !items(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
+}

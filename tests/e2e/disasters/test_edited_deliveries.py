@@ -1,0 +1,135 @@
+"""Subscriptions and notification rules were replaced or edited before a recovery."""
+
+import json
+from contextlib import ExitStack
+
+import pytest
+from support.disasters import health, lose
+from support.fleet import one_cell, wait
+from support.outside import Outside
+from support.policies import allow, policy
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+)
+
+
+def said(fleet, account):
+    outputs = [fleet.run("account", verb, account.id, check=False).output for verb in ("timers", "unsent")]
+    return "\n".join([*outputs, health(fleet)])
+
+
+def queue(sqs, name):
+    url = sqs.create_queue(QueueName=name)["QueueUrl"]
+    return url, sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]["QueueArn"]
+
+
+def drain(sqs, url):
+    bodies = []
+    while batch := sqs.receive_message(QueueUrl=url, WaitTimeSeconds=1, VisibilityTimeout=600).get("Messages"):
+        bodies += [message["Body"] for message in batch]
+    return sorted(bodies)
+
+
+class Webhook:
+    """A receiver that accepts confirmations, but no messages."""
+
+    def __init__(self, stack, fleet, account):
+        self.sns, self.tokens = account.client("sns"), []
+        self.origin = f"http://127.0.0.1:{Outside(stack, fleet.dir).mock(self.answer)}"
+        fleet.run("setting", "set", "cell.webhook-hosts", self.origin, "--bake-seconds", 0)
+        self.topic = self.sns.create_topic(Name="news")["TopicArn"]
+        self.subscribe()
+
+    def answer(self, request):
+        if token := json.loads(request.body).get("Token"):
+            self.tokens.append(token)
+        return 204 if token else 503, {}, ""
+
+    def subscribe(self):
+        self.tokens.clear()
+        target = {"TopicArn": self.topic, "Protocol": "http", "Endpoint": f"{self.origin}/"}
+        self.arn = wait("it", lambda: self.sns.subscribe(**target, ReturnSubscriptionArn=True))["SubscriptionArn"]
+        wait("the token", lambda: self.tokens)
+        self.sns.confirm_subscription(TopicArn=self.topic, Token=self.tokens[-1])
+
+    def pending(self):
+        listed = self.sns.list_subscriptions_by_topic(TopicArn=self.topic)["Subscriptions"]
+        found = [self.sns.get_subscription_attributes(SubscriptionArn=one["SubscriptionArn"]) for one in listed]
+        return [int(one["Attributes"]["BulkheadPendingMessages"]) for one in found]
+
+
+@pytest.fixture
+def hook(fleet, account):
+    with ExitStack() as stack:
+        yield Webhook(stack, fleet, account)
+
+
+@pytest.mark.release
+@one_cell
+def test_unsent_rotation_of_a_webhook_secret_spares_later_messages(fleet, account, hook):
+    def rotate():
+        hook.sns.unsubscribe(SubscriptionArn=hook.arn)
+        hook.subscribe()
+
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, rotate)
+    hook.sns.publish(TopicArn=hook.topic, Message="order")
+    assert hook.pending() == [1]
+    bring_back_first_cell(fleet)
+    wait("the warning", lambda: "deletes its messages" in said(fleet, account))
+    assert hook.pending() == []
+    fleet.run("account", "timers", account.id, "--confirm", "--restore-access", "--yes")
+    wait("the pending message", lambda: hook.pending() == [1])
+
+
+@pytest.mark.release
+@one_cell
+def test_queue_that_was_recreated_and_resubscribed_unsent_gets_all_messages(fleet, account):
+    sqs, sns = account.client("sqs"), account.client("sns")
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    url, arn = queue(sqs, "jobs")
+    target = {"TopicArn": topic, "Protocol": "sqs", "Endpoint": arn, "Attributes": {"RawMessageDelivery": "true"}}
+    first = sns.subscribe(**target)["SubscriptionArn"]
+
+    def replace():
+        sns.unsubscribe(SubscriptionArn=first)
+        sqs.delete_queue(QueueUrl=url)
+        queue(sqs, "jobs")
+        sns.subscribe(**target)
+        sns.publish(TopicArn=topic, Message="1")
+
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, replace)
+    sns.subscribe(**target)
+    sns.publish(TopicArn=topic, Message="2")
+    bring_back_first_cell(fleet)
+    sns.publish(TopicArn=topic, Message="3")
+    assert drain(sqs, url) == ["1", "2", "3"], said(fleet, account)
+
+
+@pytest.mark.release
+@one_cell
+@pytest.mark.parametrize(("before", "after"), [("in/a/", "in/"), ("in/", "in/a/")])
+def test_notification_keeps_the_common_part_of_its_filters_after_a_cell_recovery(fleet, account, before, after):
+    sqs = account.client("sqs")
+    url, arn = queue(sqs, "jobs")
+    account.bucket("data")
+    grant = allow("sqs:SendMessage", arn, Principal={"Service": "s3.amazonaws.com"})
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": policy(grant)})
+
+    def notify(prefix):
+        rule = {"Id": "new", "QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}
+        rule["Filter"] = {"Key": {"FilterRules": [{"Name": "prefix", "Value": prefix}]}}
+        rules = {"QueueConfigurations": [rule]}
+        account.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration=rules)
+
+    def is_announced(name):
+        account.s3.put_object(Bucket="data", Key=f"in/{name}")
+        return name in str(drain(sqs, url))
+
+    notify(before)
+    assert is_announced("a/earlier")
+    lose(fleet, account, lambda: notify(after))
+    assert is_announced("a/later"), said(fleet, account)
+    assert not is_announced("b/later")
