@@ -22,6 +22,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use std::{
+    collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
@@ -48,6 +49,11 @@ pub struct Unsent {
     /// Use SSE-S3 for versions whose KMS key is missing, instead of skipping them.
     #[arg(long, requires = "merge")]
     allow_sse_s3: bool,
+    /// Leave out the versions that are not among the unsent changes of the last failover.
+    ///
+    /// The tenant may have deleted those on purpose since.
+    #[arg(long, requires = "merge")]
+    only_unsent: bool,
     /// Delete the versions that cannot be copied from the previous cell.
     ///
     /// The previous cell can then become a standby. Fails if any of the versions is locked.
@@ -89,7 +95,11 @@ impl Unsent {
         if !self.merge && self.download.is_none() {
             return self.list(api).await;
         }
-        let (kept, awaited) = self.kept(api).await?;
+        let (mut kept, awaited) = self.kept(api).await?;
+        if self.only_unsent {
+            let incomplete = || CliError::Refused("the list of unsent changes is not complete".into());
+            kept = among_changes(&self.last_failover(api).await?, &kept).ok_or_else(incomplete)?;
+        }
         let mut versions = Vec::new();
         if let Some(directory) = &self.download {
             for version in kept {
@@ -140,6 +150,7 @@ impl Unsent {
         match kept {
             Ok((kept, awaited)) => {
                 text.push_str(&kept_text(&self.account, &kept));
+                text.push_str(&deleted_text(last.as_ref(), &kept));
                 text.push_str(&awaited_text(&awaited));
                 Ok(Output::new(text, &Listed { last, kept: Some(kept), awaited }))
             }
@@ -242,6 +253,26 @@ fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
         count(kept.len(), "unsent version"),
         table(["written", "bucket", "key", "version", "size", "kept until"], kept.iter().map(row), "")
     )
+}
+
+/// The versions whose keys the failover lists as changed. `None` if its list is not complete.
+fn among_changes(last: &Failover, kept: &[KeptVersion]) -> Option<Vec<KeptVersion>> {
+    let changed: BTreeSet<_> =
+        last.changes.iter().filter_map(|one| one.bucket.as_ref().zip(one.name.as_ref())).collect();
+    let unsent = kept.iter().filter(|version| changed.contains(&(&version.bucket, &version.key)));
+    (last.unsent.is_some() && last.why.is_none()).then(|| unsent.cloned().collect())
+}
+
+fn deleted_text(last: Option<&Failover>, kept: &[KeptVersion]) -> String {
+    match last.and_then(|last| among_changes(last, kept)) {
+        Some(unsent) if unsent.len() < kept.len() => format!(
+            "The unsent changes do not account for {}, which the tenant may have deleted after the failover. \
+             A merge brings all versions back unless you add --only-unsent.\n",
+            count(kept.len() - unsent.len(), "version")
+        ),
+        None if !kept.is_empty() => "The list may include versions that the tenant has deleted since.\n".into(),
+        Some(_) | None => String::new(),
+    }
 }
 
 fn changes_text(last: &Failover) -> String {

@@ -79,8 +79,9 @@ def test_unsent_rotation_of_a_webhook_secret_spares_later_messages(fleet, accoun
     bring_back_first_cell(fleet)
     wait("the warning", lambda: "deletes its messages" in said(fleet, account))
     assert hook.pending() == []
+    hook.subscribe()
     fleet.run("account", "timers", account.id, "--confirm", "--restore-access", "--yes")
-    wait("the pending message", lambda: hook.pending() == [1])
+    wait("the pending message", lambda: sum(hook.pending()) == 1)
 
 
 @pytest.mark.release
@@ -133,3 +134,65 @@ def test_notification_keeps_the_common_part_of_its_filters_after_a_cell_recovery
     lose(fleet, account, lambda: notify(after))
     assert is_announced("a/later"), said(fleet, account)
     assert not is_announced("b/later")
+
+
+@pytest.mark.release
+@one_cell
+@pytest.mark.parametrize("seconds", ["345600", "1209600"])
+def test_recreated_queue_keeps_its_longer_retention(fleet, account, seconds):
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="jobs", Attributes={"MessageRetentionPeriod": "60"})["QueueUrl"]
+
+    def recreate():
+        sqs.delete_queue(QueueUrl=url)
+        sqs.create_queue(QueueName="jobs", Attributes={"MessageRetentionPeriod": seconds})
+
+    lose(fleet, account, recreate)
+    attributes = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+    assert attributes["MessageRetentionPeriod"] == seconds
+
+
+@pytest.mark.release
+@one_cell
+def test_access_logs_keep_their_latest_prefix(fleet, account):
+    def log_to(prefix):
+        status = {"LoggingEnabled": {"TargetBucket": "logs", "TargetPrefix": prefix}}
+        account.s3.put_bucket_logging(Bucket="data", BucketLoggingStatus=status)
+
+    for name in ("data", "logs"):
+        account.bucket(name)
+    log_to("old/")
+    lose(fleet, account, lambda: log_to("new/"), "rewind")
+    assert account.s3.get_bucket_logging(Bucket="data")["LoggingEnabled"]["TargetPrefix"] == "new/"
+
+
+@pytest.mark.release
+@one_cell
+def test_replication_keeps_a_narrower_prefix_and_an_exception_for_delete_markers(fleet, account):
+    for name in ("data", "copy"):
+        account.bucket(name, versions=True)
+    account.replicate("data", "copy")
+
+    def configuration():
+        return account.s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
+
+    def replicate(markers_by_prefix):
+        rules = [
+            {
+                "Priority": len(prefix),
+                "Status": "Enabled",
+                "Filter": {"Prefix": prefix},
+                "DeleteMarkerReplication": {"Status": markers},
+                "Destination": {"Bucket": "arn:aws:s3:::copy"},
+            }
+            for prefix, markers in markers_by_prefix.items()
+        ]
+        account.s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=configuration() | {"Rules": rules})
+
+    replicate({"in/": "Enabled"})
+    lose(fleet, account, lambda: replicate({"in/a/": "Enabled", "in/a/archive/": "Disabled"}), "rewind")
+
+    rules = configuration()["Rules"]
+    assert {(rule["Status"], rule["DeleteMarkerReplication"]["Status"]) for rule in rules} == {("Enabled", "Disabled")}
+    assert min(rule["Filter"]["Prefix"] for rule in rules) == "in/a/"
+    account.s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=configuration())

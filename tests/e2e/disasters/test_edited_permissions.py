@@ -74,3 +74,24 @@ def test_noncurrent_version_that_a_revoked_key_deleted_after_a_failover_is_saved
     report = said(fleet, account)
     fleet.run("account", "unsent", account.id, "--merge", check=False)
     assert read(account.s3, "data", "k", VersionId=version) == BODY, report
+
+
+@pytest.mark.release
+@one_cell
+def test_managed_policy_that_was_replaced_keeps_the_common_access(fleet, account):
+    iam, user = account.client("iam"), create_user(account, "app")
+
+    def attach(actions):
+        arn = iam.create_policy(PolicyName="app", PolicyDocument=policy(allow(actions)))["Policy"]["Arn"]
+        iam.attach_user_policy(UserName="app", PolicyArn=arn)
+        return arn
+
+    def replace():
+        iam.detach_user_policy(UserName="app", PolicyArn=arn)
+        iam.delete_policy(PolicyArn=arn)
+        attach(["s3:*", "sns:*"])
+
+    arn = attach(["s3:*", "sqs:*"])
+    lose(fleet, account, replace)
+    assert outcome(user.s3.list_buckets) == OK
+    assert outcome(user.client("sqs").list_queues) != OK

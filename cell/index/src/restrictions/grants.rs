@@ -5,6 +5,7 @@ use super::{
     Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
     inherited::{Source, denials_of},
+    revocations::TRUST,
     rules,
     statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -114,14 +115,14 @@ impl Filter {
                 let after = self.identity(rows, account, item.kind, before.clone())?;
                 (after != before).then(|| format::encode(&after).into())
             }
-            ItemKind::Policy => edit(&stored, |policy| self.managed_policy(policy))?,
+            ItemKind::Policy => edit(&stored, |policy| self.managed_policy(&scope("policy"), policy))?,
             ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
                 provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
             })?,
             ItemKind::Alias => return self.alias(rows, account, stored),
             ItemKind::Logging => {
-                let Logging { target, prefix, .. } = format::decode(&stored)?;
-                return Ok(value.filter(|_| self.is_current(&scope("bucket"), format!("logs {target}/{prefix}"))));
+                let logging = self.logging(&scope("bucket"), format::decode(&stored)?);
+                return Ok(logging.map(|logging| format::encode(&logging).into()));
             }
             ItemKind::KmsKey => {
                 let lacks_alias = self.lacks_alias(rows, account, &format::decode(&stored)?)?;
@@ -162,17 +163,19 @@ impl Filter {
         mut identity: Identity,
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
-        let denied_before = denials_of(rows, account, &identity)?;
+        // Its groups and policies may have got new denials after it had left them.
+        let mut denied = denials_of(rows, account, &identity)?;
+        denied.retain(|denial| self.withdraws_all || !self.imposed.is_added_anywhere(denial));
         let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups = self.memberships(rows, account, &id, identity.groups)?;
-        self.sources_of_denials(rows, account, &mut identity)?;
+        denied.extend(self.missing_sources(rows, account, &mut identity)?);
         identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
         identity.policies.retain(|policy| !policy.document.is_empty());
         if let Some(role) = &mut identity.role {
-            self.required_policy(&format!("{id} trust"), &mut role.trust);
+            self.required_policy(&format!("{id}{TRUST}"), &mut role.trust);
             let limits =
                 self.missing_denials(&format!("{id}{SESSION_DURATION}"), vec![role.session_seconds_max.to_string()]);
             role.session_seconds_max =
@@ -181,7 +184,7 @@ impl Filter {
 
         // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
         let present = denials_of(rows, account, &identity)?;
-        let mut missing: BTreeSet<_> = denied_before.into_iter().filter(|one| !present.contains(one)).collect();
+        let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
         missing.extend(self.denial_for(account, kind, &lost_attributes).filter(|one| !present.contains(one)));
         missing.extend(self.missing_denials(&id, present));
         if !missing.is_empty() {
@@ -193,30 +196,48 @@ impl Filter {
         Ok(identity)
     }
 
-    /// A managed policy or a group that allows nothing can only restrict an identity, so it is added again.
-    fn sources_of_denials(
+    /// Handles the managed policies and groups with denials that an identity lacks. One that has nothing but current
+    /// denials is added again. Returns the current denials of all of them.
+    fn missing_sources(
         &mut self,
         rows: &impl Rows,
         account: AccountId,
         identity: &mut Identity,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<String>, StoreError> {
+        let mut denials = Vec::new();
         for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
-            let scope = format!("{} {}", identity.id, source.name());
-            let present = source.those_that_only_deny(rows, account, names)?;
-            let mut missing = self.missing_denials(&scope, present);
-            missing.retain(|name| !names.contains(name));
-            names.extend(source.those_that_only_deny(rows, account, &missing)?);
+            let present = source.those_with_denials(rows, account, names)?;
+            for name in self.missing_denials(&format!("{} {}", identity.id, source.name()), present) {
+                // The source may have come back with a denial that it had lost before the identity got it.
+                let is_current = |denial: &String| {
+                    self.imposed.denials(&identity.id).any(|added| added == denial)
+                        || self.is_late && !self.imposed.is_lifted_anywhere(denial)
+                };
+                let all = source.statements(rows, account, &name)?;
+                let current: Vec<_> = all
+                    .iter()
+                    .filter(|one| statements::is_denial(one))
+                    .map(statements::canonical)
+                    .filter(is_current)
+                    .collect();
+
+                if !all.is_empty() && current.len() == all.len() && !names.contains(&name) {
+                    names.push(name);
+                }
+                denials.extend(current);
+            }
         }
-        Ok(())
+        Ok(denials)
     }
 
-    fn managed_policy(&mut self, ManagedPolicy { id, versions, default, .. }: &mut ManagedPolicy) {
+    /// A policy is known by its name, like its attachments, because tools replace a policy in order to edit it.
+    fn managed_policy(&mut self, scope: &str, ManagedPolicy { versions, default, .. }: &mut ManagedPolicy) {
         versions.retain(|version| {
-            self.is_current(id, format!("version {} {}", version.number, version.created.0))
+            self.is_current(scope, format!("version {} {}", version.number, version.created.0))
                 || version.number == *default
         });
         for version in versions.iter_mut().filter(|version| version.number == *default) {
-            self.required_policy(id, &mut version.document);
+            self.required_policy(scope, &mut version.document);
         }
     }
 
@@ -326,6 +347,7 @@ impl Filter {
     }
 
     fn replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
+        let count = rules.len();
         for rule in std::mem::take(rules) {
             let grant = rule.is_enabled.then(|| rules::of_replication(role, &rule));
             match grant.and_then(|grant| self.remaining_parts(scope, grant)) {
@@ -333,6 +355,20 @@ impl Filter {
                 None => rules.push(rule),
             }
         }
+        if rules.len() > count {
+            rules::separate_priorities(rules);
+        }
+
+        for exception in self.missing_denials(&format!("{scope} exceptions"), rules::exceptions(rules)) {
+            rules::apply_to_all(&exception, rules);
+        }
+    }
+
+    fn logging(&mut self, scope: &str, mut logging: Logging) -> Option<Logging> {
+        let grant = format!("logs {}", logging.target);
+        logging.prefix =
+            self.latest(&format!("{scope} {grant}"), Some(logging.prefix.clone())).unwrap_or(logging.prefix);
+        self.is_current(scope, grant).then_some(logging)
     }
 
     fn notifications(&mut self, scope: &str, Notifications(rules): &mut Notifications) {
@@ -355,6 +391,13 @@ impl Filter {
         self.redrive_allow_policy(scope, &mut queue.attributes);
         self.policy_attribute(scope, &mut queue.attributes);
         self.dead_letters(scope, queue);
+
+        // The creation of a queue with the default period is not recorded, but it withdraws this.
+        if queue.retention_seconds < Queue::DEFAULT_RETENTION_SECONDS
+            && !self.is_current(scope, "short retention".into())
+        {
+            queue.retention_seconds = Queue::DEFAULT_RETENTION_SECONDS;
+        }
 
         // A shorter period from the past would delete messages that the tenant expects to find.
         let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
@@ -494,6 +537,23 @@ fn identity_created(kind: ItemKind, stored: &[u8]) -> Result<Option<Timestamp>, 
 /// Records that a key is pending deletion or has been destroyed.
 pub fn key_deletion(key: &NamedKey) -> Subject {
     Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
+}
+
+pub fn has_protective_settings(queue: &Queue) -> bool {
+    queue.retention_seconds != Queue::DEFAULT_RETENTION_SECONDS && !queue.name.contains('/')
+        || queue.attributes.iter().any(|(name, _)| name == REDRIVE_ALLOW_POLICY)
+}
+
+/// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
+pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
+    let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
+    let lockouts = [DENY_ALL.into(), DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())];
+
+    let mut document = Document::parse(&policy.document);
+    let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();
+    policy.document = document.into_text();
+    identity.policies.retain(|policy| !policy.document.is_empty());
+    removed > 0
 }
 
 /// Records that a webhook was unsubscribed.

@@ -27,7 +27,7 @@ impl Source {
         }
     }
 
-    pub fn those_that_only_deny(
+    pub fn those_with_denials(
         self,
         rows: &impl Rows,
         account: AccountId,
@@ -35,15 +35,14 @@ impl Source {
     ) -> Result<Vec<String>, StoreError> {
         let mut found = Vec::new();
         for name in names {
-            let statements = self.statements(rows, account, name)?;
-            if !statements.is_empty() && statements.iter().all(is_denial) {
+            if self.statements(rows, account, name)?.iter().any(is_denial) {
                 found.push(name.clone());
             }
         }
         Ok(found)
     }
 
-    fn statements(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {
+    pub fn statements(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {
         let of_policy = |ManagedPolicy { versions, default, .. }| {
             let version = versions.into_iter().find(|version| version.number == default)?;
             Some(Document::parse(&version.document).statements)

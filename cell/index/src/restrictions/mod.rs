@@ -8,6 +8,7 @@ mod conditions;
 pub(crate) mod grants;
 mod inherited;
 pub mod requests;
+pub(crate) mod revocations;
 mod rules;
 mod statements;
 pub(crate) mod texts;
@@ -16,10 +17,7 @@ pub(crate) mod withdrawals;
 
 use crate::{
     keys::{self, accounts, tags::AccountTag, within},
-    queue::{
-        Queue,
-        read::{rows, topics},
-    },
+    queue::{Queue, read::rows},
     record::BucketId,
 };
 use bulkhead_model::{
@@ -35,6 +33,8 @@ use serde::{Deserialize, Serialize};
 pub const WEB_SESSIONS: &str = "identity providers";
 /// Likewise, those that were obtained with the session of another role.
 pub const CHAINED_SESSIONS: &str = "roles";
+/// The attribute of a webhook's queue that holds its topic and its withdrawn subscription.
+pub(crate) const REMOVED_SUBSCRIPTION: &str = "BulkheadRemovedSubscription";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestrictCommand {
@@ -66,18 +66,8 @@ impl StoredRestriction {
     /// Whether a cell that lacks this entry may drop versions or messages that it should have kept, by itself or at the
     /// request of somebody who has lost access.
     pub fn affects_retention(&self) -> bool {
-        let is_revocation = match &self.subject {
-            Subject::DeletedKey(_) | Subject::DisabledKey(_) | Subject::Session(_) | Subject::RoleSessions(_) => true,
-            Subject::Grant { what, .. }
-                if ["policy ", "group ", "acl ", "client "].iter().any(|kind| what.starts_with(kind)) =>
-            {
-                true
-            }
-            Subject::Grant { what, .. } | Subject::Denial { what, .. } => statements::parse(what)["Effect"].is_string(),
-            _ => false,
-        };
         let settings = [attributes::VERSIONING, attributes::LIFECYCLE, attributes::MESSAGE_RETENTION];
-        is_revocation && !self.entry.is_lifted
+        revocations::Revocation::of(&self.subject).is_some() && !self.entry.is_lifted
             || settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }
@@ -214,14 +204,8 @@ pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Resu
 
 /// Whether the item is a webhook whose subscription was withdrawn.
 pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) -> Result<bool, StoreError> {
-    let is_withdrawn = entry(view, account, &grants::delivery(item))?.is_some_and(|entry| !entry.is_lifted)
-        || keys::restrictions::withdrawn(account, item).get(view)?.is_some();
-    if !item.is_webhook() || !is_withdrawn {
-        return Ok(false);
-    }
-
-    let mut subscriptions = topics(view, account)?.into_iter().flat_map(|topic| topic.subscriptions);
-    Ok(subscriptions.all(|subscription| subscription.queue.as_bytes() != item.name))
+    let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
+    Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

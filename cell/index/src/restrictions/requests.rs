@@ -37,6 +37,11 @@ pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
     vec![Subject::Denial { scope: format!("{resource}{LATEST_VALUE}"), what: value.into() }]
 }
 
+/// Takes the ids of the user and the group.
+pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
+    vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
+}
+
 pub fn session_issued(policy: &str) -> Vec<Subject> {
     let text = super::statements::parse(policy).to_string().to_ascii_lowercase();
     let tested = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));

@@ -16,6 +16,7 @@ pub const ANY_NOTIFICATION: &str = r#"{"Rule":"events"}"#;
 pub const ANY_REPLICATION: &str = r#"{"Rule":"replica"}"#;
 
 const OBJECTS: &str = "objects";
+const KMS_OBJECTS: &str = "SSE-KMS";
 const MARKERS: &str = "delete markers";
 /// The characters that are encoded in the filter of a notification rule.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
@@ -95,8 +96,52 @@ pub fn narrow_replication(rule: &replication::Rule, parts: &[Value]) -> Vec<repl
     if rules.is_empty() { vec![replication::Rule { is_enabled: false, ..rule.clone() }] } else { rules }
 }
 
+/// Numbers the rules again if the parts of one share its priority, which S3 does not allow.
+pub fn separate_priorities(rules: &mut [replication::Rule]) {
+    let mut priorities: Vec<_> = rules.iter_mut().filter_map(|rule| rule.priority.as_mut()).collect();
+    priorities.sort();
+    if priorities.windows(2).any(|pair| pair[0] == pair[1]) {
+        (1..).zip(priorities).for_each(|(number, priority)| *priority = number);
+    }
+}
+
+/// Describes each rule that keeps a rule with a lower priority from copying delete markers or SSE-KMS objects.
+pub fn exceptions(rules: &[replication::Rule]) -> Vec<String> {
+    let copies = |rule: &replication::Rule| [rule.markers != Some(false), rule.named_keys == Some(true)];
+    let enabled = || rules.iter().filter(|rule| rule.is_enabled);
+
+    let mut found = Vec::new();
+    for (at, kind) in [MARKERS, KMS_OBJECTS].into_iter().enumerate() {
+        for rule in enabled().filter(|rule| !copies(rule)[at]) {
+            if enabled().any(|other| copies(other)[at] && overrides(rule, other)) {
+                found.push(format!("{kind} {} {}", rule.destination.bucket, digest(&rule.filter)));
+            }
+        }
+    }
+    found
+}
+
+fn overrides(rule: &replication::Rule, other: &replication::Rule) -> bool {
+    let [own, theirs] = [rule, other].map(|one| one.filter.prefix.as_deref().unwrap_or_default());
+    rule.priority > other.priority
+        && rule.destination.bucket == other.destination.bucket
+        && (own.starts_with(theirs) || theirs.starts_with(own))
+}
+
+/// Extends a missing exception to all rules for its destination.
+pub fn apply_to_all(exception: &str, rules: &mut [replication::Rule]) {
+    for rule in rules {
+        if exception.starts_with(&format!("{MARKERS} {} ", rule.destination.bucket)) {
+            rule.markers = Some(false);
+        } else if exception.starts_with(&format!("{KMS_OBJECTS} {} ", rule.destination.bucket)) {
+            rule.named_keys = None;
+            rule.destination.key = None;
+        }
+    }
+}
+
 fn kms_action(rule: &replication::Rule) -> String {
-    format!("SSE-KMS {}", digest(&rule.destination.key))
+    format!("{KMS_OBJECTS} {}", digest(&rule.destination.key))
 }
 
 fn allows(statement: &Value, action: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Compares lists of actions, resources or principals. Replicas must agree on the results.
 
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 
 pub const VARIABLE: &str = "${";
 
@@ -56,11 +57,27 @@ pub fn includes_values(wide: &Value, narrow: &Value) -> bool {
         return wide == "*" || principals.iter().all(includes_kind);
     }
 
-    let matches = |pattern: &Value, value: &Value| {
-        let name = value.as_str().or(value[0].as_str());
-        pattern == value || pattern.as_str().zip(name).is_some_and(|(pattern, name)| includes_pattern(pattern, name))
+    let matches = |pattern: &Value, value: &Value| match pattern.as_str().zip(value.as_str().or(value[0].as_str())) {
+        Some((pattern, name)) => includes_pattern(&normalize(pattern), &normalize(name)),
+        None => pattern == value || identity_id(pattern).is_some_and(|id| identity_id(value) == Some(id)),
     };
     items(narrow).iter().all(|value| items(wide).iter().any(|pattern| matches(pattern, value)))
+}
+
+/// Actions are case-insensitive, and an account can be given by its id or its ARN.
+fn normalize(name: &str) -> Cow<'_, str> {
+    if name.starts_with("arn:") {
+        name.into()
+    } else if name.bytes().all(|byte| byte.is_ascii_digit()) {
+        format!("arn:aws:iam::{name}:root").into()
+    } else {
+        name.to_ascii_lowercase().into()
+    }
+}
+
+/// The id of a user or role, which stays the same when it is renamed.
+fn identity_id(pair: &Value) -> Option<&str> {
+    Some(pair[1].as_str()?.rsplit_once(' ')?.1)
 }
 
 /// The elements of a list. A user or role is stored as the pair `["ARN", "ARN ID"]`, which counts as one element.

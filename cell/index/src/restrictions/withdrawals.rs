@@ -1,7 +1,10 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
 use super::statements::{allows_part_of, canonical, differences, includes, intersection, parse};
-use bulkhead_model::restrictions::{Restrictions, Subject};
+use bulkhead_model::{
+    Timestamp,
+    restrictions::{Restrictions, Subject},
+};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +13,7 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
     let mut remaining = BTreeMap::<_, Vec<_>>::new();
     for subject in after {
         if let Subject::Grant { scope, what } = subject {
-            remaining.entry(scope).or_default().push((what, parse(what), !before.contains(subject)));
+            remaining.entry(scope).or_default().push((what, parse(what)));
         }
     }
 
@@ -30,23 +33,46 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         };
         let grant = parse(withdrawn);
         let others = || remaining.get(scope).into_iter().flatten();
-        if others().any(|(_, other, _)| includes(other, &grant)) {
+        if others().any(|(_, other)| includes(other, &grant)) {
             continue;
         }
 
         changes.push((removed.clone(), true));
-        let parts = others().filter(|(_, other, is_new)| {
-            includes(&grant, other)
-                || allows_part_of(other, &grant)
-                || *is_new && !intersection(other, &grant).is_empty()
-        });
-        let mut parts: Vec<_> = parts.map(|(what, ..)| what.as_str()).collect();
+        let parts = others().filter(|(_, other)| includes(&grant, other) || !intersection(other, &grant).is_empty());
+        let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
         if parts.is_empty() && grant.is_object() {
             parts.push(NOTHING);
         }
         changes.extend(parts.into_iter().map(|what| (remainder(scope, withdrawn, what), true)));
     }
     changes
+}
+
+/// Imposes (true) or lifts the subjects. A new statement becomes a remainder of those that were removed entirely,
+/// because deleting a policy and setting another is a way to edit it.
+pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Timestamp) {
+    let mut added = BTreeMap::<_, Vec<_>>::new();
+    for (subject, is_imposed) in changes {
+        record.set(subject.clone(), *is_imposed, now);
+        if let (Subject::Grant { scope, what }, false) = (subject, is_imposed) {
+            added.entry(scope).or_default().push((what, parse(what)));
+        }
+    }
+
+    let mut replaced = Vec::new();
+    for subject in record.imposed() {
+        if let Subject::Remainder { scope, withdrawn, what } = subject
+            && let Some(added) = added.get(scope).filter(|_| what == NOTHING)
+        {
+            let grant = parse(withdrawn);
+            let parts = added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty());
+            replaced.extend(parts.map(|(what, _)| (subject.clone(), remainder(scope, withdrawn, what))));
+        }
+    }
+    for (nothing, part) in replaced {
+        record.lift(nothing);
+        record.impose(part, now);
+    }
 }
 
 /// A grant that includes every `Allow` statement. Withdrawing it leaves only the statements that a scope has afterwards.
@@ -63,6 +89,13 @@ fn remainder(scope: &str, withdrawn: &str, what: &str) -> Subject {
 /// withdraw the rest. `new` are the entries of the other cell that `own` lacks.
 pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject> {
     let known = Withdrawals::new(own);
+    let mut incoming = BTreeMap::<_, Vec<_>>::new();
+    for subject in new.imposed() {
+        if let Subject::Remainder { scope, withdrawn, what } = subject {
+            incoming.entry((scope, withdrawn)).or_default().push(parse(what));
+        }
+    }
+
     let mut subjects = BTreeSet::new();
     for subject in new.imposed() {
         let Subject::Remainder { scope, withdrawn, what } = subject else { continue };
@@ -78,9 +111,15 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
             .of(scope)
             .flat_map(|one| &one.remainders)
             .filter(|part| withdrawal.remainders.contains(part) || includes(&withdrawal.grant, part));
-        for ours in parts.filter(|ours| **ours != theirs) {
+        let own_parts: Vec<_> = parts.collect();
+        let is_kept_by_both = |kept: &&Value| {
+            let mut their_parts = incoming.get(&(scope, withdrawn)).into_iter().flatten();
+            own_parts.iter().any(|part| includes(part, kept)) && their_parts.any(|part| includes(part, kept))
+        };
+        for ours in own_parts.iter().copied() {
             let common = intersection(ours, &theirs);
-            let both = [ours, &theirs].into_iter().filter(|kept| kept.is_object()).map(canonical);
+            let both =
+                [ours, &theirs].into_iter().filter(|kept| kept.is_object() && !is_kept_by_both(kept)).map(canonical);
             // A part that was changed again has its own entry.
             let is_current =
                 |kept: &String| new.get(&grant(kept)).is_none() && own.is_imposed(&grant(kept)) != Some(true);
@@ -106,6 +145,8 @@ struct Withdrawal {
 pub struct Withdrawals {
     grants: BTreeMap<String, BTreeMap<String, Withdrawal>>,
     denials: BTreeMap<String, Vec<String>>,
+    /// The denials that were removed from any scope.
+    lifted: BTreeSet<String>,
 }
 
 impl Withdrawals {
@@ -128,7 +169,20 @@ impl Withdrawals {
                 }
             }
         }
+        for (subject, entry) in restrictions.entries() {
+            if let (Subject::Denial { what, .. }, true) = (subject, entry.is_lifted) {
+                all.lifted.insert(what.clone());
+            }
+        }
         all
+    }
+
+    pub fn is_lifted_anywhere(&self, denial: &str) -> bool {
+        self.lifted.contains(denial)
+    }
+
+    pub fn is_added_anywhere(&self, denial: &str) -> bool {
+        self.denials.values().flatten().any(|added| added == denial)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -182,7 +236,6 @@ impl Withdrawals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::Timestamp;
     use serde_json::json;
 
     /// What comes back of the first statement, after each has been replaced with the next one.
@@ -190,9 +243,7 @@ mod tests {
         let grants = |statement: &Value| [Subject::Grant { scope: "a".into(), what: canonical(statement) }].into();
         let mut record = Restrictions::default();
         for (at, pair) in (1..).zip(history.windows(2)) {
-            for (subject, is_imposed) in between(&grants(pair[0]), &grants(pair[1])) {
-                record.set(subject, is_imposed, Timestamp(at));
-            }
+            super::record(&mut record, &between(&grants(pair[0]), &grants(pair[1])), Timestamp(at));
         }
 
         let withdrawals = Withdrawals::new(&record);
@@ -209,6 +260,9 @@ mod tests {
         for (before, after) in [(one, other), (other, one)] {
             let [recovered] = &recover(&[before, after])[..] else { panic!("{before} was replaced with {after}") };
             assert!(includes(recovered, common) && includes(common, recovered), "{recovered} is not {common}");
+            let [again] = &recover(&[before, &unrelated, after])[..] else { panic!("{before} was removed first") };
+            assert!(includes(again, common) && includes(common, again), "{again} is not {common}");
+            assert!(recover(&[before, &unrelated, after, &unrelated]).is_empty(), "both were removed");
             assert!(recover(&[before, after, &unrelated]).is_empty(), "{after} was removed too");
         }
     }
@@ -223,6 +277,8 @@ mod tests {
             (when("StringLike", "repo:*:main"), when("StringLike", "repo:app:main")),
             (when("NumericLessThan", 100), when("NumericLessThan", "20")),
             (when("DateGreaterThan", "2026-01-01T00:00:00Z"), when("DateGreaterThan", "2027-01-01T00:00:00Z")),
+            (json!({ "Action": "SQS:*" }), json!({ "Action": "sqs:SendMessage" })),
+            (json!({ "Principal": { "AWS": ["1", "2"] } }), json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } })),
             (json!({ "Action": "*" }), json!({ "NotAction": "iam:*" })),
             (json!({ "NotAction": "iam:*" }), json!({ "NotAction": ["iam:*", "kms:*"] })),
             (json!({ "NotAction": "iam:*" }), json!({ "Action": "s3:*" })),
@@ -246,6 +302,21 @@ mod tests {
         let mut delegated = account.clone();
         delegated["Condition"] = json!({ "ArnEquals": { "aws:PrincipalArn": "arn:aws:iam::1:user/a" } });
         assert_common_part(&account, &user, &delegated);
+    }
+
+    #[test]
+    fn parts_that_two_cells_have_both_kept_do_not_conflict() {
+        let grant = |action| Subject::Grant {
+            scope: "a".into(),
+            what: canonical(&json!({ "Action": action, "Effect": "Allow" })),
+        };
+        let [own, other] = [1, 2].map(|at| {
+            let mut all = Restrictions::default();
+            record(&mut all, &between(&[grant("*")].into(), &[grant("s3:*"), grant("sqs:*")].into()), Timestamp(at));
+            all
+        });
+
+        assert_eq!(of_conflicts(&own, &other.newer_than(&own)), BTreeSet::new());
     }
 
     #[test]

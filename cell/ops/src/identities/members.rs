@@ -245,7 +245,12 @@ impl Edit<'_> {
     /// # Errors
     /// `NoSuchEntity`, `LimitExceeded`
     pub fn set_member(&mut self, group: &str, user: &str, is_member: bool) -> Result<(), OpError> {
-        let group = self.identity(IdentityKind::Group, group)?.name;
+        let Identity { name: group, id: group_id, .. } = self.identity(IdentityKind::Group, group)?;
+        let member = self.identity(IdentityKind::User, user)?;
+        if !is_member && !member.groups.iter().any(|known| known.eq_ignore_ascii_case(&group)) {
+            self.override_unsent(bulkhead_cell_index::restrictions::requests::member_removed(member.id, &group_id))?;
+        }
+
         let changed = self.change(IdentityKind::User, user, |user| {
             user.groups.retain(|known| !known.eq_ignore_ascii_case(&group));
             if is_member {

@@ -17,7 +17,9 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        requests, texts, withdrawals,
+        requests,
+        revocations::Revocation,
+        texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -43,7 +45,10 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             // The account has been activated elsewhere, so this cell may lack the changes that were made there.
             let is_serving = matches!(presence, Presence::Serving { .. });
             let new = known.unknown_to(&own);
-            if is_serving && new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_))) {
+            let has_gap = new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_)));
+            // Somebody who had lost access may have scheduled deletions.
+            let has_late_revocation = new.imposed().any(|subject| Revocation::of_marker(subject).is_some());
+            if is_serving && (has_gap || has_late_revocation) {
                 timers::pause_all(draft, account)?;
             }
 
@@ -52,7 +57,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
                 merge(draft, account, &known)?;
             }
             if is_serving && !new.is_empty() {
-                sessions::revoke_undue(draft, account)?;
+                sessions::revoke_undue(draft, account, &new)?;
             }
         }
         RestrictCommand::Activate { activation, day_ms } => {
@@ -275,11 +280,10 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
             if std::mem::take(&mut is_first) {
                 finalize_confirmed(draft, *account)?;
             }
-            let is_kept =
-                filter.is_late && restricted.is_none() && webhooks::has_accepted_messages(draft, *account, item)?;
-            if !is_kept {
-                draft.put_or_delete(*family, key, restricted);
-            }
+            let may_keep = filter.is_late && restricted.is_none();
+            let kept = if may_keep { webhooks::kept_row(draft, *account, item)? } else { None };
+            let is_kept = kept.is_some();
+            draft.put_or_delete(*family, key, restricted.or(kept));
             draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
             if is_kept || !item.is_webhook() {
                 draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
@@ -324,9 +328,6 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
             Some(row) => is_selected(row),
             None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
         };
-        if let Some(row) = row.filter(|_| is_confirmed && item.is_webhook()) {
-            webhooks::confirm(draft, &row, restores_access)?;
-        }
         if is_confirmed && !item.is_object_access() && !item.is_unsent() {
             draft.delete(keys::restrictions::paused(account, &item));
         }
@@ -344,6 +345,12 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
         if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
             draft.put_or_delete(row.family, &row.key, original);
             identities::next_revision(draft, account)?;
+        }
+    }
+
+    for item in restrictions::paused(draft.view(), account)? {
+        if item.is_webhook() && bucket.is_none() {
+            webhooks::confirm(draft, account, &item, restores_access)?;
         }
     }
     Ok(())

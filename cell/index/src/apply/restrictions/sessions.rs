@@ -11,16 +11,23 @@ use crate::{
         Row, identities,
         restrictions::{paused, unreported},
     },
-    restrictions::{CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS},
+    restrictions::{self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, revocations::Revocation},
 };
-use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_model::{
+    AccountId,
+    restrictions::{Restrictions, Subject},
+};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
 /// Call this after the command has applied restrictions to an account that was already in service.
-pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
+pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
+    let own = restrictions::of(draft.view(), account)?;
     let mut issuers = restricted_roles_and_providers(draft)?;
-    for key in restricted_keys(draft, account)? {
+    issuers.extend(repeated(&own, new, Revocation::Trust));
+
+    let users = repeated(&own, new, Revocation::Other);
+    for key in restricted_keys(draft, account, &users)?.into_iter().chain(repeated(&own, new, Revocation::Key)) {
         let item = Item::new(ItemKind::LateRevocation, &key);
         draft.put(paused(account, &item), &Paused(item));
         issuers.insert(key);
@@ -34,6 +41,18 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId) -> Result<
 
     draft.put(unreported(account), &());
     impose(draft, account, issuers.into_iter().map(Subject::RoleSessions))
+}
+
+/// The targets of the revocations that may have repeated an unsent one of the same kind.
+fn repeated(own: &Restrictions, new: &Restrictions, kind: Revocation) -> BTreeSet<String> {
+    let markers = new.entries().filter(|(subject, _)| Revocation::of_marker(subject) == Some(kind));
+    let Some(since) = markers.map(|(_, entry)| entry.imposed).min() else { return BTreeSet::new() };
+
+    own.entries()
+        .filter(|(_, entry)| entry.imposed > since)
+        .filter_map(|(subject, _)| Revocation::of(subject).filter(|(other, _)| *other == kind))
+        .map(|(_, target)| target.into())
+        .collect()
 }
 
 fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {
@@ -59,13 +78,18 @@ fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>,
     Ok(issuers)
 }
 
-/// The ids of the access keys that the command has revoked, or whose users it has restricted.
-fn restricted_keys(draft: &Draft<'_>, account: AccountId) -> Result<Vec<String>, StoreError> {
+/// The ids of the access keys that the command has revoked, or whose users it has restricted. Includes the keys of the
+/// users with the ids `users`.
+fn restricted_keys(draft: &Draft<'_>, account: AccountId, users: &BTreeSet<String>) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
     for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
         let row = identities::user_key(&id);
         let Some(key) = row.get(draft.view())? else { continue };
-        if is_changed(draft, &row)? || is_restricted(draft, account, IdentityKind::User, &key.user)? {
+        let user = draft.get(&identities::identity(account, IdentityKind::User, &key.user))?;
+        if user.is_some_and(|user| users.contains(&user.id))
+            || is_changed(draft, &row)?
+            || is_restricted(draft, account, IdentityKind::User, &key.user)?
+        {
             ids.push(id.to_string());
         }
     }

@@ -19,14 +19,16 @@ use crate::{
     named_key::{KeyState, NamedKey},
     record::Bucket,
     restrictions::{
-        self, Item, ItemKind, Paused, RestrictCommand,
+        self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-        grants::{DENY_ALL, Filter},
+        grants::{self, DENY_ALL, Filter},
+        revocations::Revocation,
         texts, withdrawals,
     },
     undo::UndoCommand,
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_moves::Presence;
 use bulkhead_replica::{StoreError, record::Record};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,10 +110,14 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();
-    for (account, changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty()) {
-        update(draft, account, |record| {
-            changes.into_iter().for_each(|(subject, is_imposed)| record.set(subject, is_imposed, now));
-        })?;
+    for (account, mut changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty())
+    {
+        if let Presence::Serving { epoch } = moves::residence(draft, account)?.presence {
+            let imposed = changes.iter().filter(|(_, is_imposed)| *is_imposed);
+            let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
+            changes.extend(kinds.into_iter().map(|kind| (kind.marker(epoch), true)));
+        }
+        update(draft, account, |record| withdrawals::record(record, &changes, now))?;
     }
     mark_unreported(draft)
 }
@@ -140,6 +146,13 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
     if is_just_restricted {
         return Ok(());
     }
+    if source == Source::Request
+        && draft.get(&withdrawn)?.is_some()
+        && let Some(identity) = without_lockout(draft, row)?
+    {
+        draft.put(withdrawn, &Withdrawn { item: row.item.clone(), original: Some(format::encode(&identity).into()) });
+        return Ok(());
+    }
     delete_if_stored(draft, withdrawn)?;
 
     let paused = keys::restrictions::paused(row.account, &row.item);
@@ -152,6 +165,19 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
         _ => delete_if_stored(draft, paused)?,
     }
     Ok(())
+}
+
+/// If a request has changed the tags or the path of an identity that is locked out, returns the identity without that
+/// denial. Its review must go on, because repeating a lost change does not end the lockout.
+fn without_lockout(draft: &Draft<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
+    let values = draft.stored(row.family, &row.key)?.zip(draft.now(row.family, &row.key)?);
+    let Some((before, after)) = values.filter(|_| matches!(row.item.kind, ItemKind::User | ItemKind::Role)) else {
+        return Ok(None);
+    };
+
+    let mut identity = format::decode(&after)?;
+    let has_new_attributes = attributes::of_principal(&format::decode(&before)?) != attributes::of_principal(&identity);
+    Ok((has_new_attributes && grants::remove_lockout(&mut identity, row.account)).then_some(identity))
 }
 
 fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(), StoreError> {
@@ -222,8 +248,7 @@ fn changed_grants<'r>(
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
         let new = draft.now(*family, key)?;
-        // Deleting an alias and creating it again is another way to move it.
-        is_creation &= old.is_none() && item.kind != ItemKind::Alias;
+        is_creation &= old.is_none() && !may_replace_settings(item, new.as_deref())?;
         if old == new {
             if source != Source::Request || item.kind == ItemKind::AccessKey {
                 continue;
@@ -265,6 +290,15 @@ fn changed_grants<'r>(
         });
     }
     Ok(changes)
+}
+
+/// Whether a new row has settings that must prevail over those of a deleted one with its name. Ordinary queues are left
+/// out, because temporary ones would fill the record.
+fn may_replace_settings(item: &Item, value: Option<&[u8]>) -> Result<bool, StoreError> {
+    match value.filter(|_| item.kind == ItemKind::Queue) {
+        Some(queue) => Ok(grants::has_protective_settings(&format::decode(queue)?)),
+        None => Ok(matches!(item.kind, ItemKind::Alias | ItemKind::Logging)),
+    }
 }
 
 /// The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a block
@@ -348,10 +382,8 @@ fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Ch
             if let Subject::Grant { scope, what } = subject
                 && scope.strip_prefix(DELETED) == Some(&new)
             {
-                changes
-                    .entry(account)
-                    .or_default()
-                    .push((Subject::Grant { scope: new.clone(), what: what.clone() }, true));
+                let grant = Subject::Grant { scope: new.clone(), what: what.clone() };
+                changes.entry(account).or_default().extend(withdrawals::between(&[grant].into(), &BTreeSet::new()));
             }
         }
     }
