@@ -22,7 +22,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     fs::{self, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
@@ -255,11 +255,18 @@ fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
     )
 }
 
-/// The versions whose keys the failover lists as changed. `None` if its list is not complete.
+/// The versions that the failover lists as written. `None` if its list is not complete.
 fn among_changes(last: &Failover, kept: &[KeptVersion]) -> Option<Vec<KeptVersion>> {
-    let changed: BTreeSet<_> =
-        last.changes.iter().filter_map(|one| one.bucket.as_ref().zip(one.name.as_ref())).collect();
-    let unsent = kept.iter().filter(|version| changed.contains(&(&version.bucket, &version.key)));
+    let mut changed = BTreeMap::<_, Vec<_>>::new();
+    last.changes.iter().for_each(|one| changed.entry((one.bucket.as_ref(), one.name.as_ref())).or_default().push(one));
+
+    // A version that has only become noncurrent is listed too, but not as an object.
+    let unsent = kept.iter().filter(|kept| {
+        changed.get(&(Some(&kept.bucket), Some(&kept.key))).into_iter().flatten().any(|change| {
+            change.version.as_ref().is_none_or(|version| *version == kept.version)
+                && (kept.is_locked || change.what.starts_with("object"))
+        })
+    });
     (last.unsent.is_some() && last.why.is_none()).then(|| unsent.cloned().collect())
 }
 

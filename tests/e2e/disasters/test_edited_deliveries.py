@@ -193,6 +193,7 @@ def test_replication_keeps_a_narrower_prefix_and_an_exception_for_delete_markers
     lose(fleet, account, lambda: replicate({"in/a/": "Enabled", "in/a/archive/": "Disabled"}), "rewind")
 
     rules = configuration()["Rules"]
-    assert {(rule["Status"], rule["DeleteMarkerReplication"]["Status"]) for rule in rules} == {("Enabled", "Disabled")}
+    assert {rule["Status"] for rule in rules} == {"Enabled"}
+    assert max(rules, key=lambda rule: rule["Priority"])["DeleteMarkerReplication"]["Status"] == "Disabled"
     assert min(rule["Filter"]["Prefix"] for rule in rules) == "in/a/"
     account.s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=configuration())

@@ -104,4 +104,19 @@ def test_lockout_for_a_lost_tag_can_be_ended_after_the_tag_was_set_again(fleet, 
     tag()
     assert get(user) == DENIED
     fleet.run("account", "timers", account.id, "--confirm", "--restore-access", "--yes")
-    assert get(user) == BODY
+    assert "BulkheadRestrictions" not in iam.list_user_policies(UserName="app")["PolicyNames"]
+    wait("the access", lambda: get(user) == BODY)
+
+
+@pytest.mark.release
+@one_cell
+def test_denial_that_moved_to_a_new_policy_holds_after_a_rewind(fleet, account, iam, user):
+    first = {"UserName": "app", "PolicyArn": managed(iam, "first", deny("s3:*"))}
+    iam.attach_user_policy(**first)
+
+    def replace():
+        iam.attach_user_policy(UserName="app", PolicyArn=managed(iam, "second", deny("s3:*")))
+        iam.detach_user_policy(**first)
+
+    lose(fleet, account, replace, "rewind")
+    assert get(user) == DENIED

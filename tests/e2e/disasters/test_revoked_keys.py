@@ -92,3 +92,37 @@ def test_unsent_revocation_does_not_make_a_merge_publish_an_object_that_was_take
     merge(fleet, account, "--only-unsent")
     assert read(account.s3, "data", "late") == BODY
     assert get(guest) != BODY, report
+
+
+@pytest.mark.release
+@one_cell
+def test_key_and_replication_that_a_revoked_key_may_have_created_await_a_review(fleet, account, iam, user):
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: iam.delete_access_key(**key_of(user)))
+    new = user.client("iam").create_access_key(UserName="app")["AccessKey"]["AccessKeyId"]
+    for name in ("source", "copy"):
+        account.bucket(name, versions=True)
+    account.replicate("source", "copy")
+
+    bring_back_first_cell(fleet)
+
+    wait("the revocation", lambda: get(user) != BODY)
+    report = said(fleet, account)
+    assert new in report
+    assert "replication of bucket source" in report
+
+
+@pytest.mark.release
+@one_cell
+def test_key_is_reported_if_a_revocation_in_its_group_was_repeated(fleet, account, iam, user):
+    grant = {"GroupName": "staff", "PolicyName": "all"}
+    iam.create_group(GroupName="staff")
+    iam.put_group_policy(**grant, PolicyDocument=policy(allow()))
+    iam.add_user_to_group(GroupName="staff", UserName="app")
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: iam.delete_group_policy(**grant))
+    iam.delete_group_policy(**grant)
+
+    bring_back_first_cell(fleet)
+
+    wait("the report", lambda: user.key["access_key_id"] in fleet.run("account", "timers", account.id).output)

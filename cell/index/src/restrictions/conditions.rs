@@ -16,11 +16,6 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
     })
 }
 
-/// Whether `condition` has a test for each operator and key of `other`.
-pub fn tests_same_keys(condition: &Value, other: &Value) -> bool {
-    tests(other).all(|(operator, key, _)| condition[operator].get(key).is_some())
-}
-
 /// A condition that is met only if both of these are.
 pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
     let mut both = one.clone();

@@ -9,7 +9,7 @@ use crate::{
     identity::{Identity, IdentityKind, ManagedPolicy},
     keys::identities,
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::StoreError;
 use serde_json::Value;
 
@@ -20,11 +20,32 @@ pub enum Source {
 }
 
 impl Source {
-    pub fn name(self) -> &'static str {
+    /// The scope of the entries that list an identity's sources of denials.
+    pub fn scope(self, identity: &str) -> String {
         match self {
-            Self::Policy => "policy",
-            Self::Group => "group",
+            Self::Policy => format!("{identity}:policies"),
+            Self::Group => format!("{identity}:groups"),
         }
+    }
+
+    /// The id of the identity in such a scope.
+    pub fn identity_in(scope: &str) -> Option<&str> {
+        [Self::Policy, Self::Group].into_iter().find_map(|source| scope.strip_suffix(&source.scope("")))
+    }
+
+    /// The source's id, and when it was created.
+    pub fn origin(
+        self,
+        rows: &impl Rows,
+        account: AccountId,
+        name: &str,
+    ) -> Result<Option<(String, Timestamp)>, StoreError> {
+        Ok(match self {
+            Self::Policy => rows.row(&identities::policy(account, name))?.map(|policy| (policy.id, policy.created)),
+            Self::Group => rows
+                .row(&identities::identity(account, IdentityKind::Group, name))?
+                .map(|group| (group.id, group.created)),
+        })
     }
 
     pub fn those_with_denials(

@@ -3,7 +3,11 @@
 //! If a tenant repeats an unsent revocation, the newer entry hides the first one. The marker of the earlier epoch still
 //! arrives, and shows that the access has worked for too long.
 
-use super::{statements, withdrawals::ANY_STATEMENT};
+use super::{
+    attributes::{OF_PRINCIPAL, OF_RESOURCE},
+    statements,
+    withdrawals::ANY_STATEMENT,
+};
 use bulkhead_model::{Epoch, restrictions::Subject};
 
 /// The end of the scope of a role's trust policy.
@@ -27,7 +31,8 @@ impl Revocation {
         }
 
         let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-        let is_permission = ["policy ", "group ", "acl ", "client "].iter().any(|kind| what.starts_with(kind))
+        let is_permission = ["policy ", "group ", "acl ", "client ", "tag "].iter().any(|kind| what.starts_with(kind))
+            || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
             || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
         is_permission.then(|| scope.strip_suffix(TRUST).map_or((Self::Other, &scope[..]), |role| (Self::Trust, role)))
     }

@@ -85,7 +85,7 @@ pub fn narrow_replication(rule: &replication::Rule, parts: &[Value]) -> Vec<repl
         let filter = &mut narrowed.filter;
         let tag = |(key, values): (&String, &Value)| Some((key.clone(), list(values).first()?.as_str()?.to_owned()));
         filter.tags = part["Condition"]["StringEquals"].as_object()?.iter().map(tag).collect::<Option<_>>()?;
-        filter.prefix = Some(affix(&part["Resource"])?);
+        filter.prefix = Some(affix(&part["Resource"])?).filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
         if !filter.tags.is_empty() {
             filter.form = FilterForm::And;
         }

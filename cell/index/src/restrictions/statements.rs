@@ -113,10 +113,9 @@ fn opposite(name: &str) -> Option<&'static str> {
         .map(|pair| pair.1)
 }
 
-/// Whether `statement` evidently allows some of `withdrawn`, perhaps under a condition that `withdrawn` lacked.
+/// Whether `statement` evidently allows some of `withdrawn`.
 pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
-    conditions::tests_same_keys(&statement[CONDITION], &withdrawn[CONDITION])
-        && common_fields(statement, withdrawn).is_some()
+    common_fields(statement, withdrawn).is_some()
 }
 
 /// The statements that allow what both of these evidently allow.

@@ -1,6 +1,9 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
-use super::statements::{allows_part_of, canonical, differences, includes, intersection, parse};
+use super::{
+    inherited::Source,
+    statements::{allows_part_of, canonical, differences, includes, intersection, parse},
+};
 use bulkhead_model::{
     Timestamp,
     restrictions::{Restrictions, Subject},
@@ -25,6 +28,17 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
             changes.push((remainder(scope, what, NOTHING), false));
         }
     }
+
+    // A denial that an identity keeps through another policy or group must hold even if that one is lost.
+    let mut identities = BTreeSet::new();
+    for subject in before.symmetric_difference(after) {
+        if let Subject::Denial { scope, .. } = subject {
+            identities.extend(Source::identity_in(scope));
+        }
+    }
+    let is_moved =
+        |subject: &&Subject| matches!(subject, Subject::Denial { scope, .. } if identities.contains(&scope[..]));
+    changes.extend(before.intersection(after).filter(is_moved).map(|subject| (subject.clone(), true)));
 
     for removed in before.difference(after) {
         let Subject::Grant { scope, what: withdrawn } = removed else {
@@ -60,9 +74,10 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
     }
 
     let mut replaced = Vec::new();
-    for subject in record.imposed() {
+    for (subject, _) in record.entries() {
         if let Subject::Remainder { scope, withdrawn, what } = subject
             && let Some(added) = added.get(scope).filter(|_| what == NOTHING)
+            && is_latest_removal(record, scope, withdrawn)
         {
             let grant = parse(withdrawn);
             let parts = added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty());
@@ -73,6 +88,16 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
         record.lift(nothing);
         record.impose(part, now);
     }
+}
+
+/// Whether a statement is withdrawn, and none of its remainders is. Otherwise the record would grow quadratically.
+fn is_latest_removal(record: &Restrictions, of: &str, statement: &str) -> bool {
+    let is_withdrawn =
+        |what: &str| record.is_imposed(&Subject::Grant { scope: of.into(), what: what.into() }) == Some(true);
+    is_withdrawn(statement)
+        && !record.imposed().any(|subject| {
+            matches!(subject, Subject::Remainder { scope, withdrawn, what } if scope == of && withdrawn == statement && is_withdrawn(what))
+        })
 }
 
 /// A grant that includes every `Allow` statement. Withdrawing it leaves only the statements that a scope has afterwards.

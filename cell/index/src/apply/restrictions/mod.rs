@@ -47,7 +47,9 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             let new = known.unknown_to(&own);
             let has_gap = new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_)));
             // Somebody who had lost access may have scheduled deletions.
-            let has_late_revocation = new.imposed().any(|subject| Revocation::of_marker(subject).is_some());
+            let has_late_revocation = new
+                .imposed()
+                .any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_)));
             if is_serving && (has_gap || has_late_revocation) {
                 timers::pause_all(draft, account)?;
             }

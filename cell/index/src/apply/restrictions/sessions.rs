@@ -1,7 +1,7 @@
 //! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
 //! that may have made other changes meanwhile.
 
-use super::{impose, rows::ItemRow};
+use super::{impose, pause_deliveries, rows::ItemRow};
 use crate::{
     apply::draft::Draft,
     copy,
@@ -14,11 +14,13 @@ use crate::{
     restrictions::{self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, revocations::Revocation},
 };
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
+
+const ROLE_ID_PREFIX: &str = "AROA";
 
 /// Call this after the command has applied restrictions to an account that was already in service.
 pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Result<(), StoreError> {
@@ -26,13 +28,21 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     let mut issuers = restricted_roles_and_providers(draft)?;
     issuers.extend(repeated(&own, new, Revocation::Trust));
 
-    let users = repeated(&own, new, Revocation::Other);
-    for key in restricted_keys(draft, account, &users)?.into_iter().chain(repeated(&own, new, Revocation::Key)) {
-        let item = Item::new(ItemKind::LateRevocation, &key);
-        draft.put(paused(account, &item), &Paused(item));
+    let scopes = repeated(&own, new, Revocation::Other);
+    if scopes.iter().any(|scope| scope.starts_with("provider ")) {
+        issuers.insert(WEB_SESSIONS.into());
+    }
+    for key in restricted_keys(draft, account, &scopes)?.into_iter().chain(repeated(&own, new, Revocation::Key)) {
+        report(draft, account, &key);
         issuers.insert(key);
     }
-    if issuers.is_empty() {
+    if let Some(since) = first_marker(new, Revocation::Key) {
+        hold_back_new_access(draft, account, since)?;
+    }
+
+    let may_affect_role = scopes.iter().any(|scope| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy "))
+        || new.imposed().any(|subject| matches!(subject, Subject::Session(_)));
+    if issuers.is_empty() && !may_affect_role {
         return Ok(());
     }
 
@@ -43,10 +53,29 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     impose(draft, account, issuers.into_iter().map(Subject::RoleSessions))
 }
 
+fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
+    let item = Item::new(ItemKind::LateRevocation, key);
+    draft.put(paused(account, &item), &Paused(item));
+}
+
+/// The holder of a revoked key may have created other keys, webhooks or replication rules.
+fn hold_back_new_access(draft: &mut Draft<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
+    for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
+        if draft.get(&identities::user_key(&id))?.is_some_and(|key| key.created > since) {
+            report(draft, account, id.as_str());
+        }
+    }
+    pause_deliveries(draft, &ItemRow::all(draft, account)?)
+}
+
+fn first_marker(new: &Restrictions, kind: Revocation) -> Option<Timestamp> {
+    let markers = new.entries().filter(|(subject, _)| Revocation::of_marker(subject) == Some(kind));
+    markers.map(|(_, entry)| entry.imposed).min()
+}
+
 /// The targets of the revocations that may have repeated an unsent one of the same kind.
 fn repeated(own: &Restrictions, new: &Restrictions, kind: Revocation) -> BTreeSet<String> {
-    let markers = new.entries().filter(|(subject, _)| Revocation::of_marker(subject) == Some(kind));
-    let Some(since) = markers.map(|(_, entry)| entry.imposed).min() else { return BTreeSet::new() };
+    let Some(since) = first_marker(new, kind) else { return BTreeSet::new() };
 
     own.entries()
         .filter(|(_, entry)| entry.imposed > since)
@@ -78,35 +107,42 @@ fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>,
     Ok(issuers)
 }
 
-/// The ids of the access keys that the command has revoked, or whose users it has restricted. Includes the keys of the
-/// users with the ids `users`.
-fn restricted_keys(draft: &Draft<'_>, account: AccountId, users: &BTreeSet<String>) -> Result<Vec<String>, StoreError> {
+/// The ids of the access keys that the command has revoked, or whose users it has restricted.
+fn restricted_keys(
+    draft: &Draft<'_>,
+    account: AccountId,
+    scopes: &BTreeSet<String>,
+) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
     for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
         let row = identities::user_key(&id);
         let Some(key) = row.get(draft.view())? else { continue };
-        let user = draft.get(&identities::identity(account, IdentityKind::User, &key.user))?;
-        if user.is_some_and(|user| users.contains(&user.id))
-            || is_changed(draft, &row)?
-            || is_restricted(draft, account, IdentityKind::User, &key.user)?
-        {
+        if is_changed(draft, &row)? || is_restricted(draft, account, scopes, IdentityKind::User, &key.user)? {
             ids.push(id.to_string());
         }
     }
     Ok(ids)
 }
 
-/// Whether the command has changed an identity, or one of its groups or managed policies.
-fn is_restricted(draft: &Draft<'_>, account: AccountId, kind: IdentityKind, name: &str) -> Result<bool, StoreError> {
+/// Whether the command has changed an identity, or one of its groups or managed policies. Those among `scopes`
+/// count as changed.
+fn is_restricted(
+    draft: &Draft<'_>,
+    account: AccountId,
+    scopes: &BTreeSet<String>,
+    kind: IdentityKind,
+    name: &str,
+) -> Result<bool, StoreError> {
     let row = identities::identity(account, kind, name);
     let Some(identity) = row.get(draft.view())? else { return Ok(false) };
 
-    let mut found = is_changed(draft, &row)?;
+    let mut found = scopes.contains(&identity.id) || is_changed(draft, &row)?;
     for policy in &identity.attached {
+        found |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
         found |= is_changed(draft, &identities::policy(account, policy))?;
     }
     for group in &identity.groups {
-        found |= is_restricted(draft, account, IdentityKind::Group, group)?;
+        found |= is_restricted(draft, account, scopes, IdentityKind::Group, group)?;
     }
     Ok(found)
 }

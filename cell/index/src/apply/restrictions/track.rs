@@ -21,7 +21,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-        grants::{self, DENY_ALL, Filter},
+        grants::{self, DENY_ALL, Filter, SHORT_RETENTION},
         revocations::Revocation,
         texts, withdrawals,
     },
@@ -60,6 +60,7 @@ impl Source {
 
 /// Precedes the scope of the grants that a deleted bucket or queue had.
 const DELETED: &str = "deleted ";
+const SHORT_RETENTIONS_MAX: usize = 200;
 
 /// For each account, the subjects to impose (true) or lift.
 type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
@@ -196,7 +197,9 @@ fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow])
         report_forgotten_denials(draft, account);
     }
 
-    restrict_rows(draft, rows, filter_for(draft, account, &since)?)?;
+    let mut filter = filter_for(draft, account, &since)?;
+    filter.rewound_to = Some(rewind.target.at);
+    restrict_rows(draft, rows, filter)?;
     pause_deliveries(draft, rows)
 }
 
@@ -273,7 +276,9 @@ fn changed_grants<'r>(
     }
 
     for subject in deleted.seen {
-        if let Subject::Grant { scope, what } = subject {
+        if let Subject::Grant { scope, what } = subject
+            && (!what.starts_with(SHORT_RETENTION) || has_room_for_retention(draft, owner)?)
+        {
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
@@ -290,6 +295,13 @@ fn changed_grants<'r>(
         });
     }
     Ok(changes)
+}
+
+/// Temporary queues must not displace revocations from the record.
+fn has_room_for_retention(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
+    let is_retention =
+        |subject: &&Subject| matches!(subject, Subject::Grant { what, .. } if what.starts_with(SHORT_RETENTION));
+    Ok(restrictions::of(draft.view(), account)?.imposed().filter(is_retention).count() < SHORT_RETENTIONS_MAX)
 }
 
 /// Whether a new row has settings that must prevail over those of a deleted one with its name. Ordinary queues are left

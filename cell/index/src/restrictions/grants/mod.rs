@@ -1,11 +1,13 @@
 //! The grants and denials in each kind of row. One traversal both lists them and makes the row comply with
 //! restrictions, so the two cannot disagree.
 
+mod identities;
+
+pub use identities::{DENY_ALL, remove_lockout};
+
 use super::{
     Item, ItemKind,
-    attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-    inherited::{Source, denials_of},
-    revocations::TRUST,
+    attributes::{self, LATEST_VALUE, OF_RESOURCE},
     rules,
     statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -14,7 +16,7 @@ use crate::{
     access::{BucketAccess, Grantee, Ownership, PublicAccessBlock},
     format::{self, Record},
     history::Rows,
-    identity::{Identity, IdentityKind, IdentityProvider, ManagedPolicy, NamedPolicy, UserKey},
+    identity::{Identity, IdentityProvider, ManagedPolicy, UserKey},
     keys,
     logging::Logging,
     named_key::{Alias, KeyState, NamedKey},
@@ -36,17 +38,11 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The inline policy that receives the `Deny` statements that an identity lacks.
-const DENIALS_POLICY: &str = "BulkheadRestrictions";
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
+pub const SHORT_RETENTION: &str = "short retention ";
 const DELIVERY: &str = "delivery";
 const ALIAS: &str = "kms:ResourceAliases=";
-pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
-const DENY_OTHER_ACCOUNTS: &str = concat!(
-    r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
-    r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
-);
 
 /// The rows that a request can replace or delete as a whole, with the first word of their scope and their widest grant.
 const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
@@ -67,6 +63,7 @@ pub struct Filter {
     withdraws_all: bool,
     /// The tenant may have edited the rows without knowing that the withdrawals were missing.
     pub is_late: bool,
+    pub rewound_to: Option<Timestamp>,
     /// The condition keys that only the policies of other accounts can test.
     pub untested_keys: BTreeSet<String>,
     /// The grants and denials of the rows so far.
@@ -153,123 +150,6 @@ impl Filter {
             | ItemKind::KeyDeletion => None,
         };
         Ok(changed.or(value))
-    }
-
-    fn identity(
-        &mut self,
-        rows: &impl Rows,
-        account: AccountId,
-        kind: ItemKind,
-        mut identity: Identity,
-    ) -> Result<Identity, StoreError> {
-        let id = identity.id.clone();
-        // Its groups and policies may have got new denials after it had left them.
-        let mut denied = denials_of(rows, account, &identity)?;
-        denied.retain(|denial| self.withdraws_all || !self.imposed.is_added_anywhere(denial));
-        let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
-        identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
-        identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
-        identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
-        identity.groups = self.memberships(rows, account, &id, identity.groups)?;
-        denied.extend(self.missing_sources(rows, account, &mut identity)?);
-        identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
-        identity.policies.retain(|policy| !policy.document.is_empty());
-        if let Some(role) = &mut identity.role {
-            self.required_policy(&format!("{id}{TRUST}"), &mut role.trust);
-            let limits =
-                self.missing_denials(&format!("{id}{SESSION_DURATION}"), vec![role.session_seconds_max.to_string()]);
-            role.session_seconds_max =
-                limits.iter().flat_map(|seconds| seconds.parse()).fold(role.session_seconds_max, u32::min);
-        }
-
-        // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
-        let present = denials_of(rows, account, &identity)?;
-        let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
-        missing.extend(self.denial_for(account, kind, &lost_attributes).filter(|one| !present.contains(one)));
-        missing.extend(self.missing_denials(&id, present));
-        if !missing.is_empty() {
-            let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
-            let mut document = earlier.map(|policy| policy.document).unwrap_or_default();
-            self.statements(&id, &mut document, &Vec::from_iter(missing));
-            identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
-        }
-        Ok(identity)
-    }
-
-    /// Handles the managed policies and groups with denials that an identity lacks. One that has nothing but current
-    /// denials is added again. Returns the current denials of all of them.
-    fn missing_sources(
-        &mut self,
-        rows: &impl Rows,
-        account: AccountId,
-        identity: &mut Identity,
-    ) -> Result<Vec<String>, StoreError> {
-        let mut denials = Vec::new();
-        for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
-            let present = source.those_with_denials(rows, account, names)?;
-            for name in self.missing_denials(&format!("{} {}", identity.id, source.name()), present) {
-                // The source may have come back with a denial that it had lost before the identity got it.
-                let is_current = |denial: &String| {
-                    self.imposed.denials(&identity.id).any(|added| added == denial)
-                        || self.is_late && !self.imposed.is_lifted_anywhere(denial)
-                };
-                let all = source.statements(rows, account, &name)?;
-                let current: Vec<_> = all
-                    .iter()
-                    .filter(|one| statements::is_denial(one))
-                    .map(statements::canonical)
-                    .filter(is_current)
-                    .collect();
-
-                if !all.is_empty() && current.len() == all.len() && !names.contains(&name) {
-                    names.push(name);
-                }
-                denials.extend(current);
-            }
-        }
-        Ok(denials)
-    }
-
-    /// A policy is known by its name, like its attachments, because tools replace a policy in order to edit it.
-    fn managed_policy(&mut self, scope: &str, ManagedPolicy { versions, default, .. }: &mut ManagedPolicy) {
-        versions.retain(|version| {
-            self.is_current(scope, format!("version {} {}", version.number, version.created.0))
-                || version.number == *default
-        });
-        for version in versions.iter_mut().filter(|version| version.number == *default) {
-            self.required_policy(scope, &mut version.document);
-        }
-    }
-
-    /// Groups are known by their ids, because they can be renamed. A rewind may bring a member back before its group,
-    /// and only then the name decides.
-    fn memberships(
-        &mut self,
-        rows: &impl Rows,
-        account: AccountId,
-        member: &str,
-        groups: Vec<String>,
-    ) -> Result<Vec<String>, StoreError> {
-        let mut kept = Vec::new();
-        for name in groups {
-            let is_name_kept = self.keeps(member, format!("group {name}"));
-            let group = rows.row(&keys::identities::identity(account, IdentityKind::Group, &name))?;
-            if group.map_or(is_name_kept, |group| self.keeps(member, format!("group id {}", group.id))) {
-                kept.push(name);
-            }
-        }
-        Ok(kept)
-    }
-
-    /// A new name or tag can grant access as well as deny it, so it is not taken over. The identity is instead denied
-    /// the resources whose policies may test it.
-    fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
-        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
-            return Some(DENY_ALL.into());
-        }
-
-        (kind != ItemKind::Group && !lost_attributes.is_empty())
-            .then(|| DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string()))
     }
 
     /// An alias that was moved follows to its new key, or is left out if the account lacks that key.
@@ -392,17 +272,16 @@ impl Filter {
         self.policy_attribute(scope, &mut queue.attributes);
         self.dead_letters(scope, queue);
 
-        // The creation of a queue with the default period is not recorded, but it withdraws this.
-        if queue.retention_seconds < Queue::DEFAULT_RETENTION_SECONDS
-            && !self.is_current(scope, "short retention".into())
-        {
-            queue.retention_seconds = Queue::DEFAULT_RETENTION_SECONDS;
-        }
+        // The creation of a queue with at most the default period is not recorded, but it withdraws a shorter one.
+        let own = queue.retention_seconds;
+        let is_replaced =
+            own < Queue::DEFAULT_RETENTION_SECONDS && !self.is_current(scope, format!("{SHORT_RETENTION}{own}"));
+        let latest =
+            self.latest(&format!("{scope} retention"), Some(own.to_string())).and_then(|text| text.parse().ok());
 
         // A shorter period from the past would delete messages that the tenant expects to find.
-        let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
-        if let Some(seconds) = latest.and_then(|seconds| seconds.parse().ok()) {
-            queue.retention_seconds = queue.retention_seconds.max(seconds);
+        if let Some(seconds) = latest.or(is_replaced.then_some(Queue::DEFAULT_RETENTION_SECONDS)) {
+            queue.retention_seconds = own.max(seconds);
         }
     }
 
@@ -540,20 +419,8 @@ pub fn key_deletion(key: &NamedKey) -> Subject {
 }
 
 pub fn has_protective_settings(queue: &Queue) -> bool {
-    queue.retention_seconds != Queue::DEFAULT_RETENTION_SECONDS && !queue.name.contains('/')
+    queue.retention_seconds > Queue::DEFAULT_RETENTION_SECONDS && !queue.name.contains('/')
         || queue.attributes.iter().any(|(name, _)| name == REDRIVE_ALLOW_POLICY)
-}
-
-/// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
-pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
-    let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
-    let lockouts = [DENY_ALL.into(), DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())];
-
-    let mut document = Document::parse(&policy.document);
-    let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();
-    policy.document = document.into_text();
-    identity.policies.retain(|policy| !policy.document.is_empty());
-    removed > 0
 }
 
 /// Records that a webhook was unsubscribed.

@@ -1,0 +1,162 @@
+//! The grants and denials of users, groups, roles and managed policies.
+
+use super::Filter;
+use crate::{
+    history::Rows,
+    identity::{Identity, IdentityKind, ManagedPolicy, NamedPolicy},
+    keys,
+    restrictions::{
+        ItemKind,
+        attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
+        inherited::{Source, denials_of},
+        revocations::TRUST,
+        statements::{self, Document},
+    },
+};
+use bulkhead_model::AccountId;
+use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
+
+/// The inline policy that receives the `Deny` statements that an identity lacks.
+const DENIALS_POLICY: &str = "BulkheadRestrictions";
+pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
+const DENY_OTHER_ACCOUNTS: &str = concat!(
+    r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
+    r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
+);
+
+impl Filter {
+    pub(super) fn identity(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        kind: ItemKind,
+        mut identity: Identity,
+    ) -> Result<Identity, StoreError> {
+        let id = identity.id.clone();
+        // Its groups and policies may have got new denials after it had left them.
+        let mut denied = denials_of(rows, account, &identity)?;
+        denied.retain(|denial| self.withdraws_all || !self.imposed.is_added_anywhere(denial));
+        let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
+        identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
+        identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
+        identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
+        identity.groups = self.memberships(rows, account, &id, identity.groups)?;
+        denied.extend(self.missing_sources(rows, account, &mut identity)?);
+        identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
+        identity.policies.retain(|policy| !policy.document.is_empty());
+        if let Some(role) = &mut identity.role {
+            self.required_policy(&format!("{id}{TRUST}"), &mut role.trust);
+            let limits =
+                self.missing_denials(&format!("{id}{SESSION_DURATION}"), vec![role.session_seconds_max.to_string()]);
+            role.session_seconds_max =
+                limits.iter().flat_map(|seconds| seconds.parse()).fold(role.session_seconds_max, u32::min);
+        }
+
+        // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
+        let present = denials_of(rows, account, &identity)?;
+        let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
+        missing.extend(self.denial_for(account, kind, &lost_attributes).filter(|one| !present.contains(one)));
+        missing.extend(self.missing_denials(&id, present));
+        if !missing.is_empty() {
+            let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
+            let mut document = earlier.map(|policy| policy.document).unwrap_or_default();
+            self.statements(&id, &mut document, &Vec::from_iter(missing));
+            identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
+        }
+        Ok(identity)
+    }
+
+    /// Handles the managed policies and groups with denials that an identity lacks. One that has nothing but current
+    /// denials is added again. Returns the current denials of all of them.
+    fn missing_sources(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        identity: &mut Identity,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut denials = Vec::new();
+        for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
+            let present = source.those_with_denials(rows, account, names)?;
+            for name in self.missing_denials(&source.scope(&identity.id), present) {
+                // The source may have come back with a denial that it had lost before the identity got it.
+                let is_current = |denial: &String| {
+                    self.imposed.denials(&identity.id).any(|added| added == denial)
+                        || self.is_late && !self.imposed.is_lifted_anywhere(denial)
+                };
+                let all = source.statements(rows, account, &name)?;
+                let current: Vec<_> = all
+                    .iter()
+                    .filter(|one| statements::is_denial(one))
+                    .map(statements::canonical)
+                    .filter(is_current)
+                    .collect();
+
+                // A later step of a rewind may delete or rename the source.
+                let stays = source.origin(rows, account, &name)?.is_some_and(|(id, created)| {
+                    let is_renamed = self.imposed.denials(&format!("{id}{OF_PRINCIPAL}")).next().is_some();
+                    self.rewound_to.is_none_or(|target| created < target && !is_renamed)
+                });
+                if stays && !all.is_empty() && current.len() == all.len() && !names.contains(&name) {
+                    names.push(name);
+                }
+                denials.extend(current);
+            }
+        }
+        Ok(denials)
+    }
+
+    /// A policy is known by its name, like its attachments, because tools replace a policy in order to edit it.
+    pub(super) fn managed_policy(&mut self, scope: &str, ManagedPolicy { versions, default, .. }: &mut ManagedPolicy) {
+        versions.retain(|version| {
+            self.is_current(scope, format!("version {} {}", version.number, version.created.0))
+                || version.number == *default
+        });
+        for version in versions.iter_mut().filter(|version| version.number == *default) {
+            self.required_policy(scope, &mut version.document);
+        }
+    }
+
+    /// Groups are known by their ids, because they can be renamed. A rewind may bring a member back before its group,
+    /// and only then the name decides.
+    fn memberships(
+        &mut self,
+        rows: &impl Rows,
+        account: AccountId,
+        member: &str,
+        groups: Vec<String>,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut kept = Vec::new();
+        for name in groups {
+            let is_name_kept = self.keeps(member, format!("group {name}"));
+            let group = rows.row(&keys::identities::identity(account, IdentityKind::Group, &name))?;
+            if group.map_or(is_name_kept, |group| self.keeps(member, format!("group id {}", group.id))) {
+                kept.push(name);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// A new name or tag can grant access as well as deny it, so it is not taken over. The identity is instead denied
+    /// the resources whose policies may test it.
+    fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
+        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
+            return Some(DENY_ALL.into());
+        }
+
+        (kind != ItemKind::Group && !lost_attributes.is_empty())
+            .then(|| DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string()))
+    }
+}
+
+/// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
+pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
+    let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
+    let lockouts = [DENY_ALL.into(), DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())];
+
+    let mut document = Document::parse(&policy.document);
+    let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();
+    policy.document = document.into_text();
+    identity.policies.retain(|policy| !policy.document.is_empty());
+    removed > 0
+}
