@@ -11,9 +11,10 @@ use super::{
     written::{Destination, Original},
 };
 use bulkhead_cell_index::{
-    command::{Condition, Done, Refusal},
+    command::{Command, Condition, Done, Refusal},
     history::Found,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
+    restrictions::{ItemKind, RestrictCommand, is_paused_in},
     version::{Marks, Tags, VersionId, VersionName, Versioning},
     view::IndexView,
 };
@@ -131,6 +132,12 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if tags.is_none() && !object.marks.tags.is_empty() {
         bucket::in_view(&view, caller, Call::GetObjectTagging, (&source.bucket, &source.key, source.version))?;
     }
+    if tags.is_none()
+        && original.bucket.owner == target.bucket.owner
+        && is_paused_in(view.reader(), original.bucket.id, ItemKind::ObjectTags)?
+    {
+        pause_tags(cell, caller, &view, &target, &bucket).await?;
+    }
     let marks = Marks { tags: tags.unwrap_or_else(|| object.marks.tags.clone()), ..lock };
     target.check_marks(cell, caller, &marks).await?;
     let (len, chosen) = (object.len, data_keys::choose(cell, caller, &target, &encryption, true).await?);
@@ -139,6 +146,22 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let put_object::Response { etag, modified, checksum, version, expiry, encryption, .. } =
         put_object::name(cell, caller, &target, taken, New { key, headers, condition, marks, chosen }).await?;
     Ok(Response { etag, modified, checksum, version, source: copied, expiry, encryption })
+}
+
+/// Keeps tags that a recovery has left outdated from granting access in the bucket to which they are copied.
+async fn pause_tags(
+    cell: &NodeContext,
+    caller: &Caller,
+    view: &IndexView,
+    target: &bucket::Target,
+    name: &str,
+) -> Result<(), OpError> {
+    let Bucket { id, owner, .. } = target.in_view(view, caller)?;
+    if !is_paused_in(view.reader(), id, ItemKind::ObjectTags)? {
+        let command = |_| Command::Restrict(owner, RestrictCommand::PauseObjectTags { bucket: name.into() });
+        target.execute(cell, caller, caller.nth_request(1), caller.deadline, command).await?;
+    }
+    Ok(())
 }
 
 /// Answers a retry of a copy that was already made. The source may have changed since, even by the copy itself if it was made onto its source.

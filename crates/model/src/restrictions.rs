@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 /// The size that an entry counts for, apart from the text of a grant or denial.
 const ENTRY_BYTES: usize = 128;
+const HINTS_MAX: usize = 200;
 /// Longer than any session or share link lasts.
 const SESSION_KEPT: Duration = Duration::from_hours(8 * 24);
 
@@ -86,6 +87,12 @@ pub enum Subject {
         bucket: String,
         epoch: Epoch,
     },
+    /// Like `Denial`, for a routine change that withdraws nothing by itself, such as a new group membership. Only the
+    /// latest hints are kept, so that they never displace a revocation.
+    Hint {
+        scope: String,
+        what: String,
+    },
 }
 
 impl Subject {
@@ -103,10 +110,10 @@ impl Subject {
         matches!(self, Self::Session(_) | Self::OperatorSession(_) | Self::Operator(_))
     }
 
-    /// `None` if the entry is never forgotten.
+    /// `None` if the entry does not count towards `HISTORY_BYTES_MAX`.
     fn history_bytes(&self) -> Option<usize> {
         match self {
-            Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten => None,
+            Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten | Self::Hint { .. } => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
             // Only recoveries add these.
             Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => None,
@@ -253,7 +260,30 @@ impl Restrictions {
         allowed
     }
 
+    #[must_use]
+    pub fn with_hints_as_denials(&self) -> Self {
+        let mut all = self.clone();
+        for (subject, entry) in self.entries() {
+            if let Subject::Hint { scope, what } = subject {
+                let denial = all.0.entry(Subject::Denial { scope: scope.clone(), what: what.clone() }).or_default();
+                *denial = *entry.max(denial);
+            }
+        }
+        all
+    }
+
+    fn trim_hints(&mut self) {
+        let hints = self.entries().filter(|(subject, _)| matches!(subject, Subject::Hint { .. }));
+        let mut hints: Vec<_> = hints.map(|(subject, entry)| (entry.imposed, subject.clone())).collect();
+        hints.sort_unstable();
+        for (_, subject) in hints.iter().rev().skip(HINTS_MAX) {
+            self.0.remove(subject);
+        }
+    }
+
     fn trim(&mut self) {
+        self.trim_hints();
+
         let sizes = self.entries().filter_map(|(subject, entry)| Some((entry.imposed, subject.history_bytes()?)));
         let mut sizes: Vec<_> = sizes.collect();
         sizes.sort_unstable();
@@ -309,6 +339,19 @@ mod tests {
             assert_eq!(one.merge(&other), other.merge(one), "{case}");
             assert_eq!(one.merge(&other).is_imposed(&Subject::Suspension), Some(expected), "{case}");
         }
+    }
+
+    #[test]
+    fn old_hints_are_dropped_without_a_trace() {
+        let hint = |number: u64| Subject::Hint { scope: String::new(), what: number.to_string() };
+        let mut all = Restrictions::default();
+        (1..=5_000).for_each(|at| all.impose(hint(at), Timestamp(at)));
+
+        let bounded = Restrictions::default().merge(&all);
+
+        assert_eq!(bounded.entries().count(), HINTS_MAX);
+        assert!(bounded.get(&hint(5_000)).is_some() && bounded.get(&Subject::Forgotten).is_none());
+        assert!(all.newer_than(&bounded).is_empty(), "copies must converge");
     }
 
     #[test]

@@ -45,7 +45,6 @@ pub struct Queue {
 impl Queue {
     /// Starts the name of a webhook's hidden queue.
     pub const WEBHOOK_PREFIX: &str = "webhook/";
-    pub const DEFAULT_RETENTION_SECONDS: u32 = 4 * 24 * 3600;
     /// The value of `restored` after a message has entered with a stale time. Nothing expires until a sweep sets the real time.
     pub const RETENTION_HELD: Timestamp = Timestamp(u64::MAX);
 
@@ -58,7 +57,7 @@ impl Queue {
             modified: now,
             delay_seconds: 0,
             visibility_seconds: 30,
-            retention_seconds: Self::DEFAULT_RETENTION_SECONDS,
+            retention_seconds: 4 * 24 * 3600,
             wait_seconds: 0,
             message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
             dead_letters: None,

@@ -52,6 +52,10 @@ pub enum RestrictCommand {
     ResumeObjectAccess {
         bucket: Option<String>,
     },
+    /// Precedes a copy that takes paused tags into this bucket.
+    PauseObjectTags {
+        bucket: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
     let added = after.difference(before);
     let mut changes = Vec::new();
     for subject in added {
-        changes.push((subject.clone(), matches!(subject, Subject::Denial { .. })));
+        changes.push((subject.clone(), matches!(subject, Subject::Denial { .. } | Subject::Hint { .. })));
         if let Subject::Grant { scope, what } = subject {
             changes.push((remainder(scope, what, NOTHING), false));
         }

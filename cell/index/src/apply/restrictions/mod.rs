@@ -75,6 +75,9 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             }
         }
         RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(draft, account, bucket.as_deref())?,
+        RestrictCommand::PauseObjectTags { bucket } => {
+            objects::pause(draft, account, vec![Item::new(ItemKind::ObjectTags, bucket)])?;
+        }
         RestrictCommand::Confirm { bucket, restores_access } => {
             confirm(draft, account, bucket.as_deref(), restores_access)?;
         }
@@ -180,8 +183,9 @@ pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, item: I
 
 /// Leaves out the tags of resources that no policy tests.
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
-    let all = restrictions::of(draft.view(), account)?.merge(restrictions);
-    let restrictions = texts::expand(&attributes::without_replaced(restrictions, &all), &all);
+    let all = restrictions::of(draft.view(), account)?.merge(restrictions).with_hints_as_denials();
+    let restrictions = texts::expand(&attributes::without_replaced(&restrictions.with_hints_as_denials(), &all), &all);
+    let restrictions = tags::keep_restrictive(draft, account, restrictions, &all)?;
 
     let key = |subject: &Subject| {
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))

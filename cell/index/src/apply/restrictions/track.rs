@@ -21,7 +21,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
-        grants::{self, DENY_ALL, Filter, SHORT_RETENTION},
+        grants::{self, DENY_ALL, Filter},
         revocations::Revocation,
         texts, withdrawals,
     },
@@ -60,7 +60,6 @@ impl Source {
 
 /// Precedes the scope of the grants that a deleted bucket or queue had.
 const DELETED: &str = "deleted ";
-const SHORT_RETENTIONS_MAX: usize = 200;
 
 /// For each account, the subjects to impose (true) or lift.
 type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
@@ -251,7 +250,8 @@ fn changed_grants<'r>(
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
         let new = draft.now(*family, key)?;
-        is_creation &= old.is_none() && !may_replace_settings(item, new.as_deref())?;
+        // Deleting one of these and creating it again is another way to change it.
+        is_creation &= old.is_none() && !matches!(item.kind, ItemKind::Alias | ItemKind::Logging);
         if old == new {
             if source != Source::Request || item.kind == ItemKind::AccessKey {
                 continue;
@@ -276,9 +276,7 @@ fn changed_grants<'r>(
     }
 
     for subject in deleted.seen {
-        if let Subject::Grant { scope, what } = subject
-            && (!what.starts_with(SHORT_RETENTION) || has_room_for_retention(draft, owner)?)
-        {
+        if let Subject::Grant { scope, what } = subject {
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
@@ -290,27 +288,22 @@ fn changed_grants<'r>(
     }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
     if is_creation {
-        changes.retain(|(subject, _)| {
-            [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE].iter().all(|kind| attributes::key(subject, kind).is_none())
-        });
+        drop_initial_attributes(&mut changes);
     }
     Ok(changes)
 }
 
-/// Temporary queues must not displace revocations from the record.
-fn has_room_for_retention(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
-    let is_retention =
-        |subject: &&Subject| matches!(subject, Subject::Grant { what, .. } if what.starts_with(SHORT_RETENTION));
-    Ok(restrictions::of(draft.view(), account)?.imposed().filter(is_retention).count() < SHORT_RETENTIONS_MAX)
-}
-
-/// Whether a new row has settings that must prevail over those of a deleted one with its name. Ordinary queues are left
-/// out, because temporary ones would fill the record.
-fn may_replace_settings(item: &Item, value: Option<&[u8]>) -> Result<bool, StoreError> {
-    match value.filter(|_| item.kind == ItemKind::Queue) {
-        Some(queue) => Ok(grants::has_protective_settings(&format::decode(queue)?)),
-        None => Ok(matches!(item.kind, ItemKind::Alias | ItemKind::Logging)),
-    }
+/// The first attributes of a resource withdraw nothing. A queue may replace a deleted one with its name, though.
+fn drop_initial_attributes(changes: &mut Vec<(Subject, bool)>) {
+    changes.retain_mut(|(subject, _)| {
+        if let Subject::Denial { scope, what } = subject
+            && scope.starts_with("queue ")
+            && scope.ends_with(LATEST_VALUE)
+        {
+            *subject = Subject::Hint { scope: scope.clone(), what: what.clone() };
+        }
+        [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE].iter().all(|kind| attributes::key(subject, kind).is_none())
+    });
 }
 
 /// The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a block
@@ -318,7 +311,9 @@ fn may_replace_settings(item: &Item, value: Option<&[u8]>) -> Result<bool, Store
 fn assume_widest_access(before: &mut Filter, after: &Filter) {
     let is_attribute = |subject: &Subject| {
         let kinds = [OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION, LATEST_VALUE];
-        kinds.iter().any(|kind| attributes::key(subject, kind).is_some())
+        // A request that sets a logging configuration always states its prefix.
+        let is_log_prefix = matches!(subject, Subject::Denial { scope, .. } if scope.starts_with("bucket ") && scope.ends_with(LATEST_VALUE));
+        !is_log_prefix && kinds.iter().any(|kind| attributes::key(subject, kind).is_some())
     };
     before.seen.retain(|subject| {
         !matches!(subject, Subject::Denial { .. }) || is_attribute(subject) || !after.seen.contains(subject)

@@ -13,7 +13,7 @@ use crate::{
         statements::{self, Document},
     },
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
@@ -67,7 +67,7 @@ impl Filter {
         Ok(identity)
     }
 
-    /// Handles the managed policies and groups with denials that an identity lacks. One that has nothing but current
+    /// Handles the managed policies and groups that an identity lacks. One that has nothing but current
     /// denials is added again. Returns the current denials of all of them.
     fn missing_sources(
         &mut self,
@@ -78,6 +78,11 @@ impl Filter {
         let mut denials = Vec::new();
         for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
             let present = source.those_with_denials(rows, account, names)?;
+            // Another cell may add denials to the others.
+            let others = names.iter().filter(|name| !present.contains(name));
+            self.seen
+                .extend(others.map(|name| Subject::Hint { scope: source.scope(&identity.id), what: name.clone() }));
+
             for name in self.missing_denials(&source.scope(&identity.id), present) {
                 // The source may have come back with a denial that it had lost before the identity got it.
                 let is_current = |denial: &String| {
@@ -144,19 +149,22 @@ impl Filter {
             return Some(DENY_ALL.into());
         }
 
-        (kind != ItemKind::Group && !lost_attributes.is_empty())
-            .then(|| DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string()))
+        (kind != ItemKind::Group && !lost_attributes.is_empty()).then(|| deny_other_accounts(account))
     }
 }
 
 /// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
 pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
     let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
-    let lockouts = [DENY_ALL.into(), DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())];
+    let lockouts = [DENY_ALL.into(), deny_other_accounts(account)];
 
     let mut document = Document::parse(&policy.document);
     let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();
     policy.document = document.into_text();
     identity.policies.retain(|policy| !policy.document.is_empty());
     removed > 0
+}
+
+pub fn deny_other_accounts(account: AccountId) -> String {
+    DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())
 }

@@ -3,7 +3,7 @@
 
 mod identities;
 
-pub use identities::{DENY_ALL, remove_lockout};
+pub use identities::{DENY_ALL, deny_other_accounts, remove_lockout};
 
 use super::{
     Item, ItemKind,
@@ -40,7 +40,6 @@ use std::collections::BTreeSet;
 
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
-pub const SHORT_RETENTION: &str = "short retention ";
 const DELIVERY: &str = "delivery";
 const ALIAS: &str = "kms:ResourceAliases=";
 
@@ -272,16 +271,10 @@ impl Filter {
         self.policy_attribute(scope, &mut queue.attributes);
         self.dead_letters(scope, queue);
 
-        // The creation of a queue with at most the default period is not recorded, but it withdraws a shorter one.
-        let own = queue.retention_seconds;
-        let is_replaced =
-            own < Queue::DEFAULT_RETENTION_SECONDS && !self.is_current(scope, format!("{SHORT_RETENTION}{own}"));
-        let latest =
-            self.latest(&format!("{scope} retention"), Some(own.to_string())).and_then(|text| text.parse().ok());
-
         // A shorter period from the past would delete messages that the tenant expects to find.
-        if let Some(seconds) = latest.or(is_replaced.then_some(Queue::DEFAULT_RETENTION_SECONDS)) {
-            queue.retention_seconds = own.max(seconds);
+        let latest = self.latest(&format!("{scope} retention"), Some(queue.retention_seconds.to_string()));
+        if let Some(seconds) = latest.and_then(|seconds| seconds.parse().ok()) {
+            queue.retention_seconds = queue.retention_seconds.max(seconds);
         }
     }
 
@@ -416,11 +409,6 @@ fn identity_created(kind: ItemKind, stored: &[u8]) -> Result<Option<Timestamp>, 
 /// Records that a key is pending deletion or has been destroyed.
 pub fn key_deletion(key: &NamedKey) -> Subject {
     Subject::Denial { scope: format!("key {} deletion", key.id), what: String::new() }
-}
-
-pub fn has_protective_settings(queue: &Queue) -> bool {
-    queue.retention_seconds > Queue::DEFAULT_RETENTION_SECONDS && !queue.name.contains('/')
-        || queue.attributes.iter().any(|(name, _)| name == REDRIVE_ALLOW_POLICY)
 }
 
 /// Records that a webhook was unsubscribed.
