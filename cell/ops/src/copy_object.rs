@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     command::{Command, Condition, Done, Refusal},
     history::Found,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
-    restrictions::{ItemKind, RestrictCommand, is_paused_in},
+    restrictions::{RestrictCommand, must_record_copy},
     version::{Marks, Tags, VersionId, VersionName, Versioning},
     view::IndexView,
 };
@@ -132,11 +132,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if tags.is_none() && !object.marks.tags.is_empty() {
         bucket::in_view(&view, caller, Call::GetObjectTagging, (&source.bucket, &source.key, source.version))?;
     }
-    if tags.is_none()
-        && original.bucket.owner == target.bucket.owner
-        && is_paused_in(view.reader(), original.bucket.id, ItemKind::ObjectTags)?
-    {
-        pause_tags(cell, caller, &view, &target, &bucket).await?;
+    if tags.is_none() {
+        record_copy(cell, caller, &view, &source, &target).await?;
     }
     let marks = Marks { tags: tags.unwrap_or_else(|| object.marks.tags.clone()), ..lock };
     target.check_marks(cell, caller, &marks).await?;
@@ -149,17 +146,18 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 }
 
 /// Keeps tags that a recovery has left outdated from granting access in the bucket to which they are copied.
-async fn pause_tags(
+pub(super) async fn record_copy(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
+    source: &Source,
     target: &bucket::Target,
-    name: &str,
 ) -> Result<(), OpError> {
-    let Bucket { id, owner, .. } = target.in_view(view, caller)?;
-    if !is_paused_in(view.reader(), id, ItemKind::ObjectTags)? {
-        let command = |_| Command::Restrict(owner, RestrictCommand::PauseObjectTags { bucket: name.into() });
-        target.execute(cell, caller, caller.nth_request(1), caller.deadline, command).await?;
+    let owner = target.bucket.owner;
+    let destination = target.resource().bucket;
+    if source.bucket != destination && must_record_copy(view.reader(), owner, &source.bucket, destination)? {
+        let command = RestrictCommand::RecordCopy { source: source.bucket.clone(), destination: destination.into() };
+        cell.execute(caller, caller.nth_request(1), Command::Restrict(owner, command), caller.deadline).await?;
     }
     Ok(())
 }

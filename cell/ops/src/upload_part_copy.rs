@@ -3,7 +3,7 @@
 use super::{
     Caller, NodeContext, OpError, bucket,
     context::replayed,
-    copy_object::{Source, TOO_LARGE, find},
+    copy_object::{Source, TOO_LARGE, find, record_copy},
     data_keys::{RequestedEncryption, Shown},
     upload_part::{Part, Response, commit},
     uploads, validate,
@@ -55,6 +55,7 @@ pub async fn run(
     }
     let view = super::past::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
     let (original, copied_version) = find(cell, &view, caller, &source).await?;
+    record_copy(cell, caller, &view, &source, &target).await?;
     let range = within(range, original.object.len)?;
     let len = range.end - range.start;
     if len > PART_BYTES_MAX {

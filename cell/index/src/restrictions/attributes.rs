@@ -2,10 +2,7 @@
 //!
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
-use super::{
-    conditions,
-    statements::{self, ANY},
-};
+use super::statements::ANY;
 use crate::{identity::Identity, version::Tags};
 use bulkhead_model::{
     Timestamp,
@@ -97,23 +94,4 @@ pub fn key_of(attribute: &str) -> String {
 /// of a request as well as its principal.
 pub fn is_tested(key: &str, policy: &str) -> bool {
     policy.contains(key.trim_start_matches("principal")) || key == "aws:username" && policy.contains("\"iam:")
-}
-
-/// For each test in the statement that a tag affects, whether having the tag takes access away.
-pub fn effects_of_tag(attribute: &str, statement: &str) -> Vec<bool> {
-    let statement = statements::parse(statement);
-    let value = attribute.split_once('=').unwrap_or_default().1.into();
-
-    let mut effects = Vec::new();
-    for (operator, key, values) in conditions::tests(&statement["Condition"]) {
-        if !key.to_ascii_lowercase().ends_with(&key_of(attribute)) {
-            continue;
-        }
-        if operator == "Null" {
-            effects.push(statements::is_denial(&statement) == values.to_string().contains("false"));
-        } else if conditions::is_among(operator, &value, values) {
-            effects.push(statements::is_denial(&statement) != conditions::is_negated(operator));
-        }
-    }
-    effects
 }

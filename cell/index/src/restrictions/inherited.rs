@@ -48,19 +48,12 @@ impl Source {
         })
     }
 
-    pub fn those_with_denials(
-        self,
-        rows: &impl Rows,
-        account: AccountId,
-        names: &[String],
-    ) -> Result<Vec<String>, StoreError> {
-        let mut found = Vec::new();
-        for name in names {
-            if self.statements(rows, account, name)?.iter().any(is_denial) {
-                found.push(name.clone());
-            }
-        }
-        Ok(found)
+    /// The name. That of a group is followed by its id, because it can be renamed.
+    pub fn reference(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<String, StoreError> {
+        Ok(match (self, self.origin(rows, account, name)?) {
+            (Self::Group, Some((id, _))) => format!("{name} {id}"),
+            (Self::Group | Self::Policy, _) => name.into(),
+        })
     }
 
     pub fn statements(self, rows: &impl Rows, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {

@@ -12,6 +12,7 @@ pub(crate) mod revocations;
 mod rules;
 mod statements;
 pub(crate) mod texts;
+pub(crate) mod triggered;
 mod values;
 pub(crate) mod withdrawals;
 
@@ -21,7 +22,7 @@ use crate::{
     record::BucketId,
 };
 use bulkhead_model::{
-    AccountId, Timestamp,
+    AccountId, Epoch, Timestamp,
     api::cell::Activation,
     restrictions::{Entry, Restrictions, Subject},
 };
@@ -52,9 +53,10 @@ pub enum RestrictCommand {
     ResumeObjectAccess {
         bucket: Option<String>,
     },
-    /// Precedes a copy that takes paused tags into this bucket.
-    PauseObjectTags {
-        bucket: String,
+    /// Precedes a copy between two buckets, if the tags in the source may be outdated.
+    RecordCopy {
+        source: String,
+        destination: String,
     },
 }
 
@@ -210,6 +212,25 @@ pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Resu
 pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
     Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
+}
+
+/// Records that objects were copied between two buckets while the account lacked changes.
+pub(crate) fn copy_hint(source: &str, destination: &str, epoch: Epoch) -> Subject {
+    Subject::Hint { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
+}
+
+/// Whether a copy between two buckets of the account needs a [`RestrictCommand::RecordCopy`] first.
+pub fn must_record_copy(
+    view: &dyn Reader,
+    account: AccountId,
+    source: &str,
+    destination: &str,
+) -> Result<bool, StoreError> {
+    if is_paused(view, account, ItemKind::ObjectTags, source)? {
+        return Ok(!is_paused(view, account, ItemKind::ObjectTags, destination)?);
+    }
+    let Some(record) = keys::accounts::record(account).get(view)? else { return Ok(false) };
+    Ok(lacks_changes(view, account)? && entry(view, account, &copy_hint(source, destination, record.epoch))?.is_none())
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

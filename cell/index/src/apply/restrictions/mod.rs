@@ -75,8 +75,8 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             }
         }
         RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(draft, account, bucket.as_deref())?,
-        RestrictCommand::PauseObjectTags { bucket } => {
-            objects::pause(draft, account, vec![Item::new(ItemKind::ObjectTags, bucket)])?;
+        RestrictCommand::RecordCopy { source, destination } => {
+            objects::record_copy(draft, account, &source, &destination)?;
         }
         RestrictCommand::Confirm { bucket, restores_access } => {
             confirm(draft, account, bucket.as_deref(), restores_access)?;
@@ -132,7 +132,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     }
     store(draft, account, &own, &own.merge(&other));
 
-    let new = other.unknown_to(&own).filter(|subject, entry| match subject {
+    let mut new = other.unknown_to(&own).filter(|subject, entry| match subject {
         Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
         // The settings also close a deleted account.
         Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
@@ -145,6 +145,9 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         timers::pause_key_deletions(draft, account)?;
     }
 
+    for denial in tags::triggered_denials(draft, account, &new)? {
+        new.impose(denial, draft.time());
+    }
     let mut filter = filter_for(draft, account, &new)?;
     filter.is_late = true;
     if filter.has_effect() {
@@ -185,7 +188,6 @@ pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, item: I
 fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Filter, StoreError> {
     let all = restrictions::of(draft.view(), account)?.merge(restrictions).with_hints_as_denials();
     let restrictions = texts::expand(&attributes::without_replaced(&restrictions.with_hints_as_denials(), &all), &all);
-    let restrictions = tags::keep_restrictive(draft, account, restrictions, &all)?;
 
     let key = |subject: &Subject| {
         attributes::key(subject, attributes::OF_PRINCIPAL).or(attributes::key(subject, attributes::OF_RESOURCE))

@@ -14,11 +14,12 @@ use crate::{
     version::Marks,
 };
 use bulkhead_model::{
-    AccountId, Timestamp,
+    AccountId, Epoch, Timestamp,
     restrictions::{Entry, Restrictions, Subject},
 };
 use bulkhead_moves::Presence;
 use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
 
 /// The kinds of access that an object with the `old` marks may have in addition.
 pub fn differences(old: &Marks, new: &Marks) -> impl Iterator<Item = ItemKind> + use<> {
@@ -149,7 +150,8 @@ pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: T
 
 /// Applies restrictions that the account's objects do not reflect.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
-    let items = affected(draft, account, new)?;
+    let mut items = affected(draft, account, new)?;
+    items.extend(copies_of_outdated_tags(&restrictions::of(draft.view(), account)?, new));
     for item in items.iter().filter(|item| item.kind == ItemKind::ObjectProtection) {
         if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?
             && bucket.owner == account
@@ -159,6 +161,47 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
         }
     }
     Ok(pause(draft, account, items)?)
+}
+
+/// Pauses the tags in the destination if those in the source are paused, and otherwise prepares for that.
+pub(super) fn record_copy(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    source: &str,
+    destination: &str,
+) -> Result<(), StoreError> {
+    let Presence::Serving { epoch } = moves::residence(draft, account)?.presence else { return Ok(()) };
+    if !restrictions::is_paused(draft.view(), account, ItemKind::ObjectTags, source)? {
+        return super::impose(draft, account, [restrictions::copy_hint(source, destination, epoch)]);
+    }
+
+    super::impose(draft, account, [Subject::ObjectTags { bucket: destination.into(), epoch }])?;
+    pause(draft, account, vec![Item::new(ItemKind::ObjectTags, destination)])
+}
+
+/// The buckets to which objects were copied, directly or not, before the changes of tags in `new` arrived.
+fn copies_of_outdated_tags(own: &Restrictions, new: &Restrictions) -> Vec<Item> {
+    let mut pending = Vec::new();
+    for subject in new.imposed() {
+        if let Subject::ObjectTags { bucket, epoch } = subject {
+            pending.push((bucket.as_str(), *epoch));
+        }
+    }
+
+    let mut found = BTreeSet::new();
+    while let Some((source, changed_in)) = pending.pop() {
+        for subject in own.imposed() {
+            if let Subject::Hint { what, .. } = subject
+                && let Some((destination, epoch)) = what.split_once(' ')
+                && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > changed_in)
+                && *subject == restrictions::copy_hint(source, destination, epoch)
+                && found.insert(destination)
+            {
+                pending.push((destination, changed_in));
+            }
+        }
+    }
+    found.into_iter().map(|bucket| Item::new(ItemKind::ObjectTags, bucket)).collect()
 }
 
 fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Vec<Item>, StoreError> {

@@ -7,8 +7,9 @@ use crate::{
     restrictions::{
         self, ItemKind,
         attributes::{self, OF_RESOURCE},
-        grants::{DENY_ALL, Filter, deny_other_accounts},
-        requests,
+        grants::Filter,
+        requests, texts,
+        triggered::RemovedAttribute,
     },
 };
 use bulkhead_model::{
@@ -77,60 +78,31 @@ pub(super) fn newly_tested_tags(
     Ok(tested.map(|subject| (subject, true)).collect())
 }
 
-/// Removing a tag is no revocation if policies deny access because of it, and must not open data that comes back.
-///
-/// Such a tag stays if no policy uses it in another way, and otherwise its identity is denied everything.
-pub(super) fn keep_restrictive(
+/// The denials that keep data closed when `selected` removes tags or aliases from the account's rows.
+pub(super) fn triggered_denials(
     draft: &Draft<'_>,
     account: AccountId,
-    mut selected: Restrictions,
-    all: &Restrictions,
-) -> Result<Restrictions, StoreError> {
-    let mut removed = Vec::new();
-    for subject in selected.imposed() {
-        let Subject::Grant { scope, what } = subject else { continue };
-        if let Some(tag) = what.strip_prefix("tag ") {
-            removed.push((subject.clone(), format!("PrincipalTag/{tag}"), Some(scope.clone())));
-        } else if what.starts_with("Tag/") {
-            removed.push((subject.clone(), what.clone(), None));
-        }
-    }
+    selected: &Restrictions,
+) -> Result<BTreeSet<Subject>, StoreError> {
+    let removed: Vec<_> =
+        selected.imposed().filter_map(|one| Some((one, RemovedAttribute::of(one, account)?))).collect();
     if removed.is_empty() {
-        return Ok(selected);
+        return Ok(BTreeSet::new());
     }
 
     let mut current = Filter::default();
     for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
         current.apply(draft, account, &item, draft.now(family, &key)?)?;
     }
-    // A rewind may not have brought back the rows of the recorded statements yet.
-    let statements = statements_among(current.seen.iter().chain(all.imposed()));
+    // A rewind may not have brought back the rows of the recorded denials yet.
+    let record = restrictions::of(draft.view(), account)?;
+    let recorded = texts::expand(&record, &record).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
+    let has_condition = |subject: &&Subject| matches!(subject, Subject::Grant { what, .. } | Subject::Denial { what, .. } if what.contains("Condition"));
+    let statements: BTreeSet<_> = current.seen.iter().chain(recorded.imposed()).filter(has_condition).collect();
 
-    for (subject, attribute, identity) in removed.into_iter().filter(|(subject, ..)| current.seen.contains(subject)) {
-        let key = attributes::key_of(&attribute);
-        let mut restricts = false;
-        let mut may_grant = requests::is_tested_by_sessions(all, &key);
-        for statement in statements.iter().filter(|text| attributes::is_tested(&key, &text.to_ascii_lowercase())) {
-            let effects = attributes::effects_of_tag(&attribute, statement);
-            restricts |= effects.contains(&true);
-            may_grant |= effects != [true];
-        }
-
-        if restricts && !may_grant {
-            selected.lift(subject);
-        }
-        if let Some(scope) = identity.filter(|_| restricts) {
-            let what = if may_grant { DENY_ALL.into() } else { deny_other_accounts(account) };
-            selected.impose(Subject::Denial { scope, what }, draft.time());
-        }
+    let mut denials = BTreeSet::new();
+    for (_, attribute) in removed.iter().filter(|(subject, _)| current.seen.contains(subject)) {
+        denials.extend(statements.iter().filter_map(|statement| attribute.denial_for(statement)));
     }
-    Ok(selected)
-}
-
-fn statements_among<'s>(subjects: impl Iterator<Item = &'s Subject>) -> BTreeSet<&'s String> {
-    let text = |subject: &'s Subject| {
-        let (Subject::Grant { what, .. } | Subject::Denial { what, .. }) = subject else { return None };
-        what.starts_with('{').then_some(what)
-    };
-    subjects.filter_map(text).collect()
+    Ok(denials)
 }

@@ -3,7 +3,7 @@
 use super::{
     filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
     rows::{ItemRow, account_of},
-    tags::{drop_labels, newly_tested_tags},
+    tags::{drop_labels, newly_tested_tags, triggered_denials},
     update,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     }
     rows.iter().try_for_each(|row| update_confirmations(draft, row, source))?;
     match source {
-        Source::Rewind(account) if !rows.is_empty() => restrict_rewound(draft, account, &rows)?,
+        Source::Rewind(account) if !rows.is_empty() => restrict_rewound(draft, account, &mut rows)?,
         Source::Directory => return Ok(()),
         Source::Request | Source::Rewind(_) | Source::Transfer => {}
     }
@@ -187,7 +187,8 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
     Ok(())
 }
 
-fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
+/// Adds any further rows that it changes to `rows`.
+fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &mut Vec<ItemRow>) -> Result<(), StoreError> {
     let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
     let mut since = restrictions::since(draft.view(), account, rewind.target.at)?;
     if since.get(&Subject::Forgotten).is_some() {
@@ -196,10 +197,26 @@ fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow])
         report_forgotten_denials(draft, account);
     }
 
+    let triggered = triggered_denials(draft, account, &since)?;
+    triggered.iter().for_each(|denial| since.impose(denial.clone(), draft.time()));
+
     let mut filter = filter_for(draft, account, &since)?;
     filter.rewound_to = Some(rewind.target.at);
     restrict_rows(draft, rows, filter)?;
-    pause_deliveries(draft, rows)
+    pause_deliveries(draft, rows)?;
+
+    // These can belong to rows that the rewind leaves alone.
+    if !triggered.is_empty() {
+        let mut others = ItemRow::all(draft, account)?;
+        others.retain(|other| rows.iter().all(|row| row.item != other.item));
+        restrict_rows(draft, &others, Filter::new(&since.filter(|subject, _| triggered.contains(subject))))?;
+        for row in others {
+            if draft.now(row.family, &row.key)? != draft.stored(row.family, &row.key)? {
+                rows.push(row);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The denials that the rows had before the command.

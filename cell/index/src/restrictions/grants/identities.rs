@@ -34,6 +34,10 @@ impl Filter {
         mut identity: Identity,
     ) -> Result<Identity, StoreError> {
         let id = identity.id.clone();
+        if kind == ItemKind::Group {
+            self.group_names.insert(id.clone(), identity.name.clone());
+        }
+
         // Its groups and policies may have got new denials after it had left them.
         let mut denied = denials_of(rows, account, &identity)?;
         denied.retain(|denial| self.withdraws_all || !self.imposed.is_added_anywhere(denial));
@@ -77,13 +81,22 @@ impl Filter {
     ) -> Result<Vec<String>, StoreError> {
         let mut denials = Vec::new();
         for (source, names) in [(Source::Policy, &mut identity.attached), (Source::Group, &mut identity.groups)] {
-            let present = source.those_with_denials(rows, account, names)?;
-            // Another cell may add denials to the others.
-            let others = names.iter().filter(|name| !present.contains(name));
-            self.seen
-                .extend(others.map(|name| Subject::Hint { scope: source.scope(&identity.id), what: name.clone() }));
+            let scope = source.scope(&identity.id);
+            let mut present = Vec::new();
+            for name in names.iter() {
+                let what = source.reference(rows, account, name)?;
+                if source.statements(rows, account, name)?.iter().any(statements::is_denial) {
+                    present.push(what);
+                } else {
+                    // Another cell may add a denial to it.
+                    self.seen.insert(Subject::Hint { scope: scope.clone(), what });
+                }
+            }
 
-            for name in self.missing_denials(&source.scope(&identity.id), present) {
+            for reference in self.missing_denials(&scope, present) {
+                let (name, id) = reference.split_once(' ').unwrap_or((&reference, ""));
+                let name = self.group_names.get(id).map_or(name, String::as_str).to_owned();
+
                 // The source may have come back with a denial that it had lost before the identity got it.
                 let is_current = |denial: &String| {
                     self.imposed.denials(&identity.id).any(|added| added == denial)
@@ -165,6 +178,6 @@ pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
     removed > 0
 }
 
-pub fn deny_other_accounts(account: AccountId) -> String {
+fn deny_other_accounts(account: AccountId) -> String {
     DENY_OTHER_ACCOUNTS.replace("ACCOUNT", &account.to_string())
 }

@@ -3,7 +3,7 @@
 
 mod identities;
 
-pub use identities::{DENY_ALL, deny_other_accounts, remove_lockout};
+pub use identities::{DENY_ALL, remove_lockout};
 
 use super::{
     Item, ItemKind,
@@ -36,7 +36,7 @@ use bulkhead_replica::{StoreError, record::append};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const REDRIVE_POLICY: &str = "RedrivePolicy";
 const REDRIVE_ALLOW_POLICY: &str = "RedriveAllowPolicy";
@@ -65,6 +65,8 @@ pub struct Filter {
     pub rewound_to: Option<Timestamp>,
     /// The condition keys that only the policies of other accounts can test.
     pub untested_keys: BTreeSet<String>,
+    /// The names of the groups so far, by id.
+    group_names: BTreeMap<String, String>,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
     /// Grants that include everything that their policies, ACLs and rules could allow, even if those are empty.
