@@ -11,7 +11,7 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod endpoints;
-mod plan;
+pub(crate) mod plan;
 pub mod read;
 pub mod rules;
 pub mod snapshot;

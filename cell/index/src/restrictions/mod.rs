@@ -13,6 +13,7 @@ mod rules;
 mod statements;
 pub(crate) mod texts;
 pub(crate) mod triggered;
+pub mod undue;
 mod values;
 pub(crate) mod withdrawals;
 

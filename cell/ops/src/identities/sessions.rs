@@ -154,14 +154,20 @@ impl Session {
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
         let issuers = match &self.holder {
-            Holder::Role { id, .. } => vec![id.as_str(), self.source()],
+            Holder::Role { id, .. } => vec![id.as_str(), self.source(), restrictions::undue::ALL_ROLES],
             Holder::Federated { key, .. } => vec![key.as_str()],
+            Holder::Key(key) if matches!(self.purpose, Purpose::Share { .. }) => vec![key.as_str()],
             Holder::Key(_) => Vec::new(),
         };
         for issuer in issuers {
-            if entry(Subject::RoleSessions(issuer.into()))?.is_some_and(|entry| self.issued() <= entry.imposed) {
+            if restrictions::undue::is_ended(view.reader(), self.account, issuer, self.issued())? {
                 return Ok(true);
             }
+        }
+        if let Holder::Role { id, .. } = &self.holder
+            && entry(Subject::RoleSessions(id.clone()))?.is_some_and(|entry| self.issued() <= entry.imposed)
+        {
+            return Ok(true);
         }
         if let Some(parent) = &self.parent
             && entry(Subject::Links(parent.clone()))?.is_some()

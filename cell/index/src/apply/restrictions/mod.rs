@@ -17,9 +17,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        requests,
-        revocations::Revocation,
-        texts, withdrawals,
+        requests, texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -47,10 +45,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             let new = known.unknown_to(&own);
             let has_gap = new.imposed().any(|subject| matches!(subject, Subject::LostReplicas(_)));
             // Somebody who had lost access may have scheduled deletions.
-            let has_late_revocation = new
-                .imposed()
-                .any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_)));
-            if is_serving && (has_gap || has_late_revocation) {
+            if is_serving && (has_gap || sessions::has_late_revocation(&new)) {
                 timers::pause_all(draft, account)?;
             }
 
@@ -341,6 +336,10 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
         }
     }
 
+    let all = restrictions::of(draft.view(), account)?;
+    let mut revoked_sessions = Filter::new(&texts::expand(&all, &all).filter(|subject, _| {
+        matches!(subject, Subject::Denial { what, .. } if what.contains("DateLessThan") && what.to_ascii_lowercase().contains("aws:tokenissuetime"))
+    }));
     for Withdrawn { item, original } in restrictions::withdrawn(draft.view(), account)? {
         // The tenant may have destroyed the key in order to erase its data, so only the tenant can enable it.
         if item.kind == ItemKind::KmsKey
@@ -351,7 +350,8 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
             continue;
         }
         if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
-            draft.put_or_delete(row.family, &row.key, original);
+            let restored = revoked_sessions.apply(draft, account, &row.item, original)?;
+            draft.put_or_delete(row.family, &row.key, restored);
             identities::next_revision(draft, account)?;
         }
     }

@@ -151,7 +151,7 @@ pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: T
 /// Applies restrictions that the account's objects do not reflect.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
     let mut items = affected(draft, account, new)?;
-    items.extend(copies_of_outdated_tags(&restrictions::of(draft.view(), account)?, new));
+    items.extend(copies_of_outdated_tags(draft, account, new)?);
     for item in items.iter().filter(|item| item.kind == ItemKind::ObjectProtection) {
         if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?
             && bucket.owner == account
@@ -179,12 +179,13 @@ pub(super) fn record_copy(
     pause(draft, account, vec![Item::new(ItemKind::ObjectTags, destination)])
 }
 
-/// The buckets to which objects were copied, directly or not, before the changes of tags in `new` arrived.
-fn copies_of_outdated_tags(own: &Restrictions, new: &Restrictions) -> Vec<Item> {
+/// The buckets to which objects were copied or replicated, directly or not, before the changes of tags in `new` arrived.
+fn copies_of_outdated_tags(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> Result<Vec<Item>, StoreError> {
+    let own = restrictions::of(draft.view(), account)?;
     let mut pending = Vec::new();
     for subject in new.imposed() {
         if let Subject::ObjectTags { bucket, epoch } = subject {
-            pending.push((bucket.as_str(), *epoch));
+            pending.push((bucket.clone(), *epoch));
         }
     }
 
@@ -194,14 +195,23 @@ fn copies_of_outdated_tags(own: &Restrictions, new: &Restrictions) -> Vec<Item> 
             if let Subject::Hint { what, .. } = subject
                 && let Some((destination, epoch)) = what.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > changed_in)
-                && *subject == restrictions::copy_hint(source, destination, epoch)
-                && found.insert(destination)
+                && *subject == restrictions::copy_hint(&source, destination, epoch)
+                && found.insert(destination.to_owned())
             {
-                pending.push((destination, changed_in));
+                pending.push((destination.into(), changed_in));
+            }
+        }
+
+        let Some(bucket) = draft.get(&keys::buckets::by_name(&source))?.filter(|bucket| bucket.owner == account) else {
+            continue;
+        };
+        for rule in draft.get(&keys::buckets::replication(bucket.id))?.into_iter().flat_map(|all| all.rules) {
+            if found.insert(rule.destination.bucket.clone()) {
+                pending.push((rule.destination.bucket, changed_in));
             }
         }
     }
-    found.into_iter().map(|bucket| Item::new(ItemKind::ObjectTags, bucket)).collect()
+    Ok(found.into_iter().map(|bucket| Item::new(ItemKind::ObjectTags, bucket)).collect())
 }
 
 fn affected(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions) -> Result<Vec<Item>, StoreError> {

@@ -11,7 +11,7 @@ use crate::{
         Row, identities,
         restrictions::{paused, unreported},
     },
-    restrictions::{self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, revocations::Revocation},
+    restrictions::{self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, revocations::Revocation, undue},
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -36,8 +36,13 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
         report(draft, account, &key);
         issuers.insert(key);
     }
-    if let Some(since) = first_marker(new, Revocation::Key) {
+    let since = missing_since(&own, new);
+    if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
+    }
+    // A token does not record which session of a user has assumed its role.
+    if new.imposed().any(|subject| matches!(subject, Subject::Links(_))) {
+        issuers.insert(undue::ALL_ROLES.into());
     }
 
     let may_affect_role = scopes.iter().any(|scope| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy "))
@@ -50,7 +55,18 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     issuers.insert(CHAINED_SESSIONS.into());
 
     draft.put(unreported(account), &());
-    impose(draft, account, issuers.into_iter().map(Subject::RoleSessions))
+    impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
+}
+
+pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
+    new.imposed().any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_)))
+}
+
+/// The time of the first new entry, or of the last recovery if the other cell went on serving after that.
+fn missing_since(own: &Restrictions, new: &Restrictions) -> Timestamp {
+    let recovered = own.entries().filter(|(subject, _)| subject.is_loss()).map(|(_, entry)| entry.imposed).max();
+    let imposed = new.entries().filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed);
+    imposed.chain(recovered).min().unwrap_or_default()
 }
 
 fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
@@ -58,7 +74,7 @@ fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
     draft.put(paused(account, &item), &Paused(item));
 }
 
-/// The holder of a revoked key may have created other keys, webhooks or replication rules.
+/// Somebody who had lost access may have created keys, webhooks or replication rules.
 fn hold_back_new_access(draft: &mut Draft<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
     for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
         if draft.get(&identities::user_key(&id))?.is_some_and(|key| key.created > since) {

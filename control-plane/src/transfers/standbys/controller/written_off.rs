@@ -15,6 +15,7 @@ use crate::{
         record::gone::{Rescue, WrittenOffCell},
     },
     limits::standbys::WRITTEN_OFF_POLL,
+    recovery::{plan::notes, rules::residence::Report},
     transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
@@ -111,6 +112,12 @@ async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) ->
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+    let report = Report { configuration: cx.cells.held_configuration(cell).await?, ..Report::default() };
+    let revocations = notes::revocations(&cx.directory.local_view(), &[(cell.clone(), report)].into())?;
+    if let Some(command) = revocations {
+        cx.directory.propose(command).await?;
+    }
+
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
 
