@@ -95,3 +95,22 @@ def test_managed_policy_that_was_replaced_keeps_the_common_access(fleet, account
     lose(fleet, account, replace)
     assert outcome(user.s3.list_buckets) == OK
     assert outcome(user.client("sqs").list_queues) != OK
+
+
+@pytest.mark.release
+@one_cell
+def test_bucket_policy_stays_valid_when_its_objects_were_withdrawn(fleet, account):
+    user = create_user(account, "app")
+    account.bucket("data")
+    account.s3.put_object(**OBJECT, Body=BODY)
+
+    def grant(actions, *paths):
+        principal = {"AWS": f"arn:aws:iam::{account.id}:user/app"}
+        statement = allow(actions, [f"arn:aws:s3:::{path}" for path in paths], Principal=principal)
+        account.s3.put_bucket_policy(Bucket="data", Policy=policy(statement))
+
+    grant(["s3:ListBucket", "s3:GetObject"], "data", "data/*")
+    lose(fleet, account, lambda: grant("s3:*", "data"), "rewind")
+
+    assert outcome(user.s3.list_objects_v2, Bucket="data") == OK
+    assert read(user.s3, "data", "k") == DENIED

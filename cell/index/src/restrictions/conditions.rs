@@ -20,6 +20,10 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
 pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
     let mut both = one.clone();
     for (operator, key, theirs) in tests(other) {
+        // A policy must not have one key in two spellings.
+        if tests(one).any(|(same, own, _)| same == operator && own != key && own.eq_ignore_ascii_case(key)) {
+            return None;
+        }
         both[operator][key] = match one[operator].get(key).filter(|own| *own != theirs) {
             None => theirs.clone(),
             Some(own) if is_negated(operator) => all_values(own, theirs),

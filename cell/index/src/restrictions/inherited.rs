@@ -89,3 +89,13 @@ fn statements_of(rows: &impl Rows, account: AccountId, identity: &Identity) -> R
     }
     Ok(all)
 }
+
+/// The scopes of an identity's groups and managed policies.
+pub fn source_scopes(rows: &impl Rows, account: AccountId, identity: &Identity) -> Result<Vec<String>, StoreError> {
+    let mut scopes: Vec<_> =
+        identity.attached.iter().map(|name| format!("policy {}", name.to_ascii_lowercase())).collect();
+    for name in &identity.groups {
+        scopes.extend(Source::Group.origin(rows, account, name)?.map(|(id, _)| id));
+    }
+    Ok(scopes)
+}

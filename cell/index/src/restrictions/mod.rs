@@ -216,8 +216,8 @@ pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) ->
 }
 
 /// Records that objects were copied between two buckets while the account lacked changes.
-pub(crate) fn copy_hint(source: &str, destination: &str, epoch: Epoch) -> Subject {
-    Subject::Hint { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
+pub(crate) fn copy_subject(source: &str, destination: &str, epoch: Epoch) -> Subject {
+    Subject::Denial { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
 }
 
 /// Whether a copy between two buckets of the account needs a [`RestrictCommand::RecordCopy`] first.
@@ -231,7 +231,8 @@ pub fn must_record_copy(
         return Ok(!is_paused(view, account, ItemKind::ObjectTags, destination)?);
     }
     let Some(record) = keys::accounts::record(account).get(view)? else { return Ok(false) };
-    Ok(lacks_changes(view, account)? && entry(view, account, &copy_hint(source, destination, record.epoch))?.is_none())
+    Ok(lacks_changes(view, account)?
+        && entry(view, account, &copy_subject(source, destination, record.epoch))?.is_none())
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

@@ -21,6 +21,7 @@ const MARKERS: &str = "delete markers";
 /// The characters that are encoded in the filter of a notification rule.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 pub fn of_notification(rule: &notification::Rule) -> Value {
     let notification::Filter { kinds, prefix, suffix } = &rule.filter;
     json!({
@@ -56,6 +57,7 @@ pub fn narrow_notification(rule: &notification::Rule, parts: &[Value]) -> Vec<no
     parts.iter().enumerate().filter_map(narrow).collect()
 }
 
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 pub fn of_replication(role: &str, rule: &replication::Rule) -> Value {
     let mut actions = vec![OBJECTS.to_owned()];
     actions.extend((rule.markers != Some(false)).then(|| MARKERS.into()));

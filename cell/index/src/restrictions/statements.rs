@@ -5,6 +5,7 @@ use super::{
     conditions,
     values::{VARIABLE, all_values, common_values, includes_values, is_outside, items, list, other_values},
 };
+use bulkhead_policy::Policy;
 use serde_json::{Map, Value, json};
 
 /// The version of the policy language that has variables.
@@ -157,6 +158,7 @@ fn common_fields(one: &Value, other: &Value) -> Option<Value> {
 
 /// A grant to an account also needs an identity policy, and a grant to one of its users or roles does not. Their common
 /// part is therefore a grant to the account, with a condition on the principal's ARN.
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 fn delegated(users: &Value, accounts: &Value) -> Option<Value> {
     let account_of = |arn: &str| arn.split(':').nth(4).unwrap_or(arn).to_owned();
     let is_account = |name: &&str| name.ends_with(":root") || name.bytes().all(|byte| byte.is_ascii_digit());
@@ -177,7 +179,7 @@ fn delegated(users: &Value, accounts: &Value) -> Option<Value> {
 /// Whether `statement` is a grant to accounts that only the `named` users and roles can use.
 fn names_delegates(named: &Value, statement: &Value) -> bool {
     let delegates = list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
-    delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
+    !delegates.is_empty() && delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
 }
 
 fn principals(principal: &Value) -> impl Iterator<Item = &str> {
@@ -196,4 +198,22 @@ pub fn differences(statement: &Value, other: &Value) -> Vec<Value> {
         part
     };
     lists.chain(conditions).map(with).collect()
+}
+
+/// Drops the actions that apply to none of the statement's resources, which a bucket policy must not have.
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+pub fn fit_to_bucket(mut statement: Value, bucket: &str) -> Option<Value> {
+    let Some((actions, resources)) = statement.get("Action").zip(statement.get("Resource")) else {
+        return Some(statement);
+    };
+    let fits = |action: &&Value| {
+        let single = json!({ "Effect": "Deny", "Principal": "*", "Action": action, "Resource": resources });
+        Policy::of_bucket(&json!({ "Version": VERSION, "Statement": [single] }).to_string(), bucket).is_ok()
+    };
+
+    let fitting: Vec<_> = list(actions).iter().filter(fits).cloned().collect();
+    if fitting.len() < list(actions).len() {
+        statement["Action"] = (!fitting.is_empty()).then_some(fitting)?.into();
+    }
+    Some(statement)
 }

@@ -100,6 +100,7 @@ fn is_principal(scope: &str) -> bool {
     scope.starts_with("AIDA") || scope.starts_with("AROA")
 }
 
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 fn arns_of(scope: &str, account: AccountId) -> Option<Value> {
     Some(match scope.split_once(' ')? {
         ("bucket", name) => json!([format!("arn:aws:s3:::{name}"), format!("arn:aws:s3:::{name}/*")]),

@@ -11,6 +11,9 @@ use bulkhead_model::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How many statements of one request can replace a statement that was removed earlier.
+const REPLACEMENTS_MAX: usize = 4;
+
 /// The subjects to impose (true) or lift when the grants and denials `before` are replaced with those `after`.
 pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Subject, bool)> {
     let mut remaining = BTreeMap::<_, Vec<_>>::new();
@@ -77,10 +80,11 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
     for (subject, _) in record.entries() {
         if let Subject::Remainder { scope, withdrawn, what } = subject
             && let Some(added) = added.get(scope).filter(|_| what == NOTHING)
-            && is_latest_removal(record, scope, withdrawn)
         {
             let grant = parse(withdrawn);
-            let parts = added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty());
+            let parts =
+                added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
+            let parts = parts.filter(|_| is_latest_removal(record, scope, withdrawn));
             replaced.extend(parts.map(|(what, _)| (subject.clone(), remainder(scope, withdrawn, what))));
         }
     }
@@ -206,10 +210,6 @@ impl Withdrawals {
         self.lifted.contains(denial)
     }
 
-    pub fn is_added_anywhere(&self, denial: &str) -> bool {
-        self.denials.values().flatten().any(|added| added == denial)
-    }
-
     pub fn is_empty(&self) -> bool {
         self.grants.is_empty() && self.denials.is_empty()
     }
@@ -259,6 +259,7 @@ impl Withdrawals {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
     use serde_json::json;
@@ -348,6 +349,7 @@ mod tests {
     fn statement_without_an_evident_common_part_is_left_out() {
         for (before, after) in [
             (when("IpAddress", "10.0.0.0/8"), when("IpAddress", "11.0.0.0/8")),
+            (when("Bool", true), json!({ "Condition": { "Bool": { "KEY": true } } })),
             (when("StringEquals", "ab"), when("StringEquals", "a*")),
             (json!({ "Action": "IAM:GetUser" }), json!({ "NotAction": "iam:*" })),
             (json!({ "Resource": "aba" }), json!({ "Resource": "ab*ba" })),

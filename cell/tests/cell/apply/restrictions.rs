@@ -145,7 +145,8 @@ fn rewind_restores_withdrawn_access_only_on_request() {
         world.must(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
         assert_eq!(statements(&world), expected);
     }
-    assert_eq!(record(&world).imposed().count(), 0);
+    let marker = Subject::Denial { scope: "revoked permissions".into(), what: "1".into() };
+    assert_eq!(Vec::from_iter(record(&world).imposed()), [&marker]);
     assert_eq!(restrictions::withdrawn(&world.store, account(1)).expect("memory"), []);
 }
 

@@ -172,7 +172,7 @@ pub(super) fn record_copy(
 ) -> Result<(), StoreError> {
     let Presence::Serving { epoch } = moves::residence(draft, account)?.presence else { return Ok(()) };
     if !restrictions::is_paused(draft.view(), account, ItemKind::ObjectTags, source)? {
-        return super::impose(draft, account, [restrictions::copy_hint(source, destination, epoch)]);
+        return super::impose(draft, account, [restrictions::copy_subject(source, destination, epoch)]);
     }
 
     super::impose(draft, account, [Subject::ObjectTags { bucket: destination.into(), epoch }])?;
@@ -192,10 +192,10 @@ fn copies_of_outdated_tags(draft: &Draft<'_>, account: AccountId, new: &Restrict
     let mut found = BTreeSet::new();
     while let Some((source, changed_in)) = pending.pop() {
         for subject in own.imposed() {
-            if let Subject::Hint { what, .. } = subject
+            if let Subject::Denial { what, .. } = subject
                 && let Some((destination, epoch)) = what.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > changed_in)
-                && *subject == restrictions::copy_hint(&source, destination, epoch)
+                && *subject == restrictions::copy_subject(&source, destination, epoch)
                 && found.insert(destination.to_owned())
             {
                 pending.push((destination.into(), changed_in));

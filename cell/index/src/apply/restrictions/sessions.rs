@@ -58,8 +58,9 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
 }
 
+/// Signing out does not count, because it is routine.
 pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
-    new.imposed().any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_)))
+    new.imposed().any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Links(_)))
 }
 
 /// The time of the first new entry, or of the last recovery if the other cell went on serving after that.

@@ -8,7 +8,7 @@ use crate::{
     restrictions::{
         ItemKind,
         attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
-        inherited::{Source, denials_of},
+        inherited::{Source, denials_of, source_scopes},
         revocations::TRUST,
         statements::{self, Document},
     },
@@ -40,7 +40,10 @@ impl Filter {
 
         // Its groups and policies may have got new denials after it had left them.
         let mut denied = denials_of(rows, account, &identity)?;
-        denied.retain(|denial| self.withdraws_all || !self.imposed.is_added_anywhere(denial));
+        for scope in source_scopes(rows, account, &identity)? {
+            denied.retain(|denial| self.withdraws_all || self.imposed.denials(&scope).all(|added| added != denial));
+        }
+
         let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
         identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);

@@ -363,7 +363,11 @@ impl Filter {
         }
 
         if !self.withdraws_all {
-            document.statements.extend(self.imposed.remainders(scope, &withdrawn));
+            let parts = self.imposed.remainders(scope, &withdrawn).into_iter();
+            document.statements.extend(parts.filter_map(|part| match scope.strip_prefix("bucket ") {
+                Some(bucket) => statements::fit_to_bucket(part, bucket),
+                None => Some(part),
+            }));
         }
         document.statements.extend(added.iter().map(|denial| statements::parse(denial)));
         *text = document.into_text();
