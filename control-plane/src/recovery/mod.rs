@@ -11,7 +11,7 @@ pub mod apply;
 pub mod command;
 pub mod controller;
 pub mod endpoints;
-pub(crate) mod plan;
+mod plan;
 pub mod read;
 pub mod rules;
 pub mod snapshot;

@@ -157,19 +157,17 @@ fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
     all(reports).max_by_key(|notes| notes.at).unwrap_or_default()
 }
 
-/// The command that adds the revocations of tokens and sessions which only cells remember.
-pub fn revocations(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, Report>,
-) -> Result<Option<MergeRestrictions>, StoreError> {
+/// The revocations of tokens and sessions that only cells remember.
+fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Restrictions, StoreError> {
     let noted = all(reports).fold(Restrictions::default(), |sum, notes| sum.merge(&notes.restrictions));
-    let restrictions = noted.newer_than(&read::restrictions(view, None)?);
-    Ok((!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false }))
+    Ok(noted.newer_than(&read::restrictions(view, None)?))
 }
 
 /// The commands that add the fleet's restrictions and configuration that only cells remember.
 pub fn forgotten(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
-    let merge = revocations(view, reports)?;
+    let restrictions = revocations(view, reports)?;
+    let merge =
+        (!restrictions.is_empty()).then_some(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
     let Notes { at, settings, reserved_names, rollout, written_off, .. } = newest(reports);
     let restore = configuration::newer(

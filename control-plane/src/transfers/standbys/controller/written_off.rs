@@ -5,7 +5,10 @@ use super::{
     propose,
 };
 use crate::{
-    accounts::plan::{lost_changes, restrictions},
+    accounts::{
+        command::MergeRestrictions,
+        plan::{lost_changes, restrictions},
+    },
     context::{
         Context,
         rounds::{PerCell, Round},
@@ -15,7 +18,6 @@ use crate::{
         record::gone::{Rescue, WrittenOffCell},
     },
     limits::standbys::WRITTEN_OFF_POLL,
-    recovery::{plan::notes, rules::residence::Report},
     transfers::standbys::command::StandbyCommand,
 };
 use anyhow::Context as _;
@@ -23,6 +25,7 @@ use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::cell::{CopyKind, NodeStatus},
+    restrictions::Restrictions,
 };
 use bulkhead_moves::{
     Order,
@@ -30,6 +33,7 @@ use bulkhead_moves::{
     rescue::{self, Search},
 };
 use futures::{FutureExt as _, future::join_all};
+use serde::Deserialize;
 use std::net::SocketAddr;
 
 pub struct RescueWrittenOff(pub Context);
@@ -112,11 +116,7 @@ async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) ->
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
-    let report = Report { configuration: cx.cells.held_configuration(cell).await?, ..Report::default() };
-    let revocations = notes::revocations(&cx.directory.local_view(), &[(cell.clone(), report)].into())?;
-    if let Some(command) = revocations {
-        cx.directory.propose(command).await?;
-    }
+    import_fleet_restrictions(cx, cell).await?;
 
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
@@ -134,6 +134,23 @@ async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
         result = result.and(save(cx, cell, account).await.map_err(|why| why.context(format!("account {account}"))));
     }
     result
+}
+
+/// The cell's recovery notes may be the only record of a token's revocation.
+async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
+    #[derive(Deserialize)]
+    struct Notes {
+        #[serde(default)]
+        restrictions: Restrictions,
+    }
+
+    let Some(text) = cx.cells.held_configuration(cell).await?.notes else { return Ok(()) };
+    let notes: Notes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
+    let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
+    if !restrictions.is_empty() {
+        cx.directory.propose(MergeRestrictions { account: None, restrictions, needs_delivery: false }).await?;
+    }
+    Ok(())
 }
 
 /// A standby or a kept copy may have changes that the account has lost since.
