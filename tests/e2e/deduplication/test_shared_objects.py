@@ -180,6 +180,9 @@ def test_replicas_and_unsent_writes_have_only_their_own_bytes(fleet):
 
     # This pack has come from another cell, so it is encrypted under another id than its own.
     account.s3.copy_object(Bucket="second", Key="copy", CopySource="src/private")
+    # A change of tags in the source was unsent, so the copy is replicated only after a review.
+    assert "tags of the objects in bucket second" in fleet.run("account", "timers", account.id).output
+    fleet.run("account", "timers", account.id, "--confirm", "--object-access", "--yes")
     assert_replicated(account, "own", {"copy": BASE})
 
 
