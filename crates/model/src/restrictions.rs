@@ -25,8 +25,8 @@ pub enum Subject {
     DeletedKey(AccessKeyId),
     /// One session or share link.
     Session(AccessKeyId),
-    /// All sessions and links that the role with this id issued before the restriction. With the id of an access key,
-    /// those of its federated users, and of all roles that it has assumed.
+    /// All sessions and links that the role with this id issued before the restriction. The form `ISSUER since TIME`
+    /// covers only the sessions and links that were issued between that time and the restriction.
     RoleSessions(String),
     /// The operator's token with this digest.
     Token(String),

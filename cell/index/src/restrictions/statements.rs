@@ -139,7 +139,7 @@ fn common_fields(one: &Value, other: &Value) -> Option<Value> {
                 (CONDITION, ..) => conditions::intersection(values, &other[CONDITION])?,
                 ("Action" | "Resource" | PRINCIPAL, Some(theirs), _) => common_values(values, theirs)?,
                 ("NotAction" | "NotResource", Some(theirs), _) => all_values(values, theirs),
-                // Of a list and an exclusion, only one remains.
+                // A statement cannot have both `Action` and `NotAction`, or both `Resource` and `NotResource`.
                 ("NotAction" | "NotResource", _, Some(theirs)) if includes_values(theirs, &"*".into()) => {
                     values.clone()
                 }

@@ -264,7 +264,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What comes back of the first statement, after each has been replaced with the next one.
+    /// Records each edit in `history`, and returns the parts of the first statement that a recovery would keep.
     fn recover(history: &[&Value]) -> Vec<Value> {
         let grants = |statement: &Value| [Subject::Grant { scope: "a".into(), what: canonical(statement) }].into();
         let mut record = Restrictions::default();

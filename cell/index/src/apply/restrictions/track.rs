@@ -168,7 +168,7 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
 }
 
 /// If a request has changed the tags or the path of an identity that is locked out, returns the identity without that
-/// denial. Its review must go on, because repeating a lost change does not end the lockout.
+/// denial. The identity stays listed for review, because repeating a lost change does not end the lockout.
 fn without_lockout(draft: &Draft<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
     let values = draft.stored(row.family, &row.key)?.zip(draft.now(row.family, &row.key)?);
     let Some((before, after)) = values.filter(|_| matches!(row.item.kind, ItemKind::User | ItemKind::Role)) else {
@@ -205,7 +205,7 @@ fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &mut Vec<It
     restrict_rows(draft, rows, filter)?;
     pause_deliveries(draft, rows)?;
 
-    // These can belong to rows that the rewind leaves alone.
+    // The triggered denials can belong to rows that the rewind leaves alone.
     if !triggered.is_empty() {
         let mut others = ItemRow::all(draft, account)?;
         others.retain(|other| rows.iter().all(|row| row.item != other.item));
