@@ -43,7 +43,7 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
     Ok(Json(UndoLog {
         days: window.map_or(0, |window| window.days),
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
-        earliest: window.map(|window| window.earliest(now)),
+        earliest: undo::kept_window(reader, account)?.map(|window| window.earliest(now)),
         shortened_at: log.shortened,
         bytes: log.size.bytes,
         records: log.size.records,

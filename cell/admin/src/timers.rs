@@ -103,6 +103,9 @@ fn describe(item: &Item) -> String {
         ItemKind::ForgottenDenials => {
             return "whole account (too many changes to record: versioning and Deny statements may be missing)".into();
         }
+        ItemKind::LateRevocation if name == restrictions::CHAINED_SESSIONS => {
+            return "sessions and share links (those that may stem from the withdrawn access have ended)".into();
+        }
         ItemKind::Alias => "KMS",
         ItemKind::AccessKey | ItemKind::LateRevocation => "access key",
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",

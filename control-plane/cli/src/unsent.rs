@@ -84,6 +84,8 @@ struct Handled {
 #[derive(Serialize)]
 struct Report {
     versions: Vec<Handled>,
+    /// The number of versions that `--only-unsent` has excluded.
+    left_out: usize,
     awaited: Vec<AwaitedCell>,
 }
 
@@ -96,10 +98,13 @@ impl Unsent {
             return self.list(api).await;
         }
         let (mut kept, awaited) = self.kept(api).await?;
+        let saved = kept.len();
         if self.only_unsent {
             let incomplete = || CliError::Refused("the list of unsent changes is not complete".into());
             kept = among_changes(&self.last_failover(api).await?, &kept).ok_or_else(incomplete)?;
         }
+        let left_out = saved - kept.len();
+
         let mut versions = Vec::new();
         if let Some(directory) = &self.download {
             for version in kept {
@@ -111,7 +116,7 @@ impl Unsent {
             let merges = stream::iter(kept).map(|version| self.merge_one(api, version).boxed());
             versions = merges.buffered(MERGES_AT_ONCE).collect().await;
         }
-        Ok(report(if self.merge { "Merged" } else { "Downloaded" }, &Report { versions, awaited }))
+        Ok(report(if self.merge { "Merged" } else { "Downloaded" }, &Report { versions, awaited, left_out }))
     }
 
     async fn kept(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
@@ -214,7 +219,7 @@ fn file_name(version: &KeptVersion) -> String {
 }
 
 fn report(verb: &str, report: &Report) -> Output {
-    let Report { versions, awaited } = report;
+    let Report { versions, awaited, left_out } = report;
     let row = |one: &Handled| {
         let saved = one.file.as_ref().map(|file| file.display().to_string());
         let result = one.skipped.as_ref().map(|why| format!("skipped: {why}")).or(saved)?;
@@ -227,6 +232,9 @@ fn report(verb: &str, report: &Report) -> Output {
     }
     let skipped = versions.iter().filter(|one| one.skipped.is_some()).count();
     text.push_str(&format!("{verb} {} and skipped {skipped}.\n", count(versions.len() - skipped, "version")));
+    if *left_out > 0 {
+        text.push_str(&format!("Left out {}, which you can still merge.\n", count(*left_out, "saved version")));
+    }
     text.push_str(&awaited_text(awaited));
     Output::new(text, report).ending_with((skipped > 0 || !awaited.is_empty()).into())
 }

@@ -18,6 +18,7 @@ mod resource;
 mod web_identity;
 
 pub use action::{Target, action, action_names};
+pub use condition::Condition;
 pub use decide::{Decision, Place, Policies, Reason, Request, decide, decide_for_key, may_assume};
 pub use ids::{with_arns, with_ids};
 pub use key::{Key, Kind, NoValues, TagOf, ValueList, Values};

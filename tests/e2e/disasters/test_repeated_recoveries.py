@@ -3,8 +3,6 @@
 import json
 
 import pytest
-from botocore import UNSIGNED
-from botocore.config import Config
 from support.disasters import (
     back_up,
     fetch_restrictions,
@@ -14,15 +12,15 @@ from support.disasters import (
     write_off,
 )
 from support.errors import DENIED, OK, outcome
-from support.fleet import new_client, one_cell, read, wait
+from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
-from support.sessions import client, tenant
+from support.sessions import anonymous, client, tenant
 from support.unsent import (
     bring_back_first_cell,
-    fail_over,
     fail_over_unnoticed,
     fail_over_without,
+    force_failback,
 )
 
 pytestmark = pytest.mark.release
@@ -37,10 +35,6 @@ def owner(fleet):
     return account
 
 
-def anonymous(fleet):
-    return new_client("s3", endpoint_url=fleet.s3_url, config=Config(signature_version=UNSIGNED))
-
-
 def enable_acls(owner, bucket):
     owner.s3.delete_public_access_block(Bucket=bucket)
     controls = {"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
@@ -53,16 +47,6 @@ def reads(user):
 
 def expect(observe, expected):
     wait(f"the result {expected}", lambda: observe() == expected)
-
-
-def force_failback(fleet, owner):
-    """Afterwards both cells are running, and no record has been destroyed."""
-    fetch_restrictions(fleet, owner)
-    fleet.nodes("kill", "c3")
-    fleet.nodes("start", "c1")
-    fail_over(fleet, owner, "c1")
-    fleet.nodes("start", "c3")
-    fleet.caught_up()
 
 
 def restore(fleet, owner):

@@ -8,6 +8,8 @@ import threading
 import time
 import uuid
 
+from botocore import UNSIGNED
+from botocore.config import Config
 from botocore.credentials import Credentials
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
@@ -37,6 +39,10 @@ def connect(url, keys, service="s3", **options):
 
 def client(account, keys, service="s3"):
     return connect(account.fleet.s3_url, keys, service)
+
+
+def anonymous(fleet):
+    return new_client("s3", endpoint_url=fleet.s3_url, config=Config(signature_version=UNSIGNED))
 
 
 def tenant(fleet, name):

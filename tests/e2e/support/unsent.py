@@ -2,6 +2,7 @@
 
 import json
 
+from support.disasters import fetch_restrictions
 from support.fleet import wait
 
 
@@ -37,6 +38,16 @@ def fail_over(fleet, account, cell):
 
 def bring_back_first_cell(fleet):
     fleet.nodes("start", "c1")
+    fleet.caught_up()
+
+
+def force_failback(fleet, account):
+    """Afterwards both cells are running, and no record has been destroyed."""
+    fetch_restrictions(fleet, account)
+    fleet.nodes("kill", "c3")
+    fleet.nodes("start", "c1")
+    fail_over(fleet, account, "c1")
+    fleet.nodes("start", "c3")
     fleet.caught_up()
 
 

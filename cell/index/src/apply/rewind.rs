@@ -69,7 +69,12 @@ pub(super) fn begin(
         Some(_) | None => {}
     }
     let began = draft.time();
-    let earliest = undo::window(draft, account)?.map(|window| window.earliest(began));
+    let window = if draft.cell_format >= crate::format::V15 {
+        crate::undo::kept_window(draft.view(), account)
+    } else {
+        undo::window(draft, account)
+    };
+    let earliest = window?.map(|window| window.earliest(began));
     if earliest.is_none_or(|earliest| !(earliest..=began).contains(&target.at)) {
         return Err(Refusal::OutsideUndoLog.into());
     }

@@ -26,8 +26,12 @@ pub const OBJECT_LOCK: &str = " lock:latest";
 pub const OTHER_TAGS: &str = "";
 
 pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {
-    let tags = tags.iter().map(|(key, value)| format!("PrincipalTag/{key}={value}"));
+    let tags = tags.iter().map(of_principal_tag);
     tags.chain([format!("aws:username={name}"), format!("aws:PrincipalArn={path}{name}")]).collect()
+}
+
+pub fn of_principal_tag((key, value): &(String, String)) -> String {
+    format!("PrincipalTag/{key}={value}")
 }
 
 pub fn of_resource((key, value): &(String, String)) -> String {

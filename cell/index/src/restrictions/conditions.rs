@@ -60,13 +60,16 @@ pub fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Valu
     })
 }
 
-pub fn is_negated(operator: &str) -> bool {
+pub fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn is_negated(operator: &str) -> bool {
     operator.contains("Not")
 }
 
 /// Whether one of `values` matches every request that `value` matches.
-pub fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
     let narrow = text(value);
 
     list(values).iter().map(text).any(|wide| {

@@ -27,6 +27,7 @@ use bulkhead_model::{
     api::cell::Activation,
     restrictions::{Entry, Restrictions, Subject},
 };
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -176,11 +177,26 @@ pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<R
 /// Whether another cell or a backup may have changes of the account that this cell lacks. A request that changes
 /// nothing here may then still withdraw access that they grant.
 pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    let losses = rows::<StoredRestriction>(view, &keys::restrictions::lost_changes(account), &[], usize::MAX)?;
-    Ok(losses.iter().any(|(_, loss)| matches!(loss.subject, Subject::LostChanges { .. }) && !loss.entry.is_lifted))
+    Ok(losses(view, account)?.any(|loss| !loss.entry.is_lifted))
 }
 
-/// The same, or the account has saved writes that are not merged yet.
+/// The epoch under which a served account records its changes. The time of the last loss is added, because the recovery
+/// of a cell keeps the account's epoch, and later entries must not hide the lost ones.
+pub(crate) fn recording_epoch(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+    let Presence::Serving { epoch } = crate::residence::of(view, account)?.presence else { return Ok(None) };
+    let last_loss = losses(view, account)?.map(|loss| loss.entry.imposed).max().unwrap_or_default();
+    Ok(Some(Epoch(epoch.0 + last_loss.0)))
+}
+
+pub(crate) fn losses(
+    view: &dyn Reader,
+    account: AccountId,
+) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
+    let stored = rows::<StoredRestriction>(view, &keys::restrictions::lost_changes(account), &[], usize::MAX)?;
+    Ok(stored.into_iter().map(|(_, loss)| loss).filter(|loss| matches!(loss.subject, Subject::LostChanges { .. })))
+}
+
+/// Whether the account lacks changes, or has saved writes that are not merged yet.
 pub fn may_have_unsent(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
     Ok(crate::unsent::bucket(view, account)?.is_some() || lacks_changes(view, account)?)
 }
@@ -230,9 +246,8 @@ pub fn must_record_copy(
     if is_paused(view, account, ItemKind::ObjectTags, source)? {
         return Ok(!is_paused(view, account, ItemKind::ObjectTags, destination)?);
     }
-    let Some(record) = keys::accounts::record(account).get(view)? else { return Ok(false) };
-    Ok(lacks_changes(view, account)?
-        && entry(view, account, &copy_subject(source, destination, record.epoch))?.is_none())
+    let Some(epoch) = recording_epoch(view, account)? else { return Ok(false) };
+    Ok(lacks_changes(view, account)? && entry(view, account, &copy_subject(source, destination, epoch))?.is_none())
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

@@ -4,8 +4,9 @@
 //! attribute, only a record of the request shows which of the two came later.
 
 use super::{
-    attributes::{self, LATEST_VALUE, OF_RESOURCE},
+    attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
     statements::ANY,
+    withdrawals::ANY_STATEMENT,
 };
 use bulkhead_model::restrictions::{Restrictions, Subject};
 
@@ -40,6 +41,24 @@ pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
 /// Takes the ids of the user and the group.
 pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
     vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
+}
+
+pub fn identity_tags_set(id: &str, tags: &[(String, String)]) -> Vec<Subject> {
+    let scope = format!("{id}{OF_PRINCIPAL}");
+    tags.iter().map(|tag| Subject::Denial { scope: scope.clone(), what: attributes::of_principal_tag(tag) }).collect()
+}
+
+pub fn identity_tags_removed(id: &str, keys: &[String]) -> Vec<Subject> {
+    keys.iter().map(|key| Subject::Grant { scope: id.into(), what: format!("{ANY}tag {key}=") }).collect()
+}
+
+pub fn session_duration_set(role_id: &str, seconds: u32) -> Vec<Subject> {
+    vec![Subject::Denial { scope: format!("{role_id}{SESSION_DURATION}"), what: seconds.to_string() }]
+}
+
+/// Withdraws all grants of a topic or an identity provider, including those that only another cell has.
+pub fn deleted(resource: &str) -> Vec<Subject> {
+    [ANY, ANY_STATEMENT].map(|what| Subject::Grant { scope: resource.into(), what: what.into() }).into()
 }
 
 pub fn session_issued(policy: &str) -> Vec<Subject> {

@@ -6,6 +6,7 @@
 use super::{
     attributes::{OF_PRINCIPAL, OF_RESOURCE},
     statements,
+    texts::REFERENCE,
     withdrawals::ANY_STATEMENT,
 };
 use bulkhead_model::{Epoch, restrictions::Subject};
@@ -31,9 +32,10 @@ impl Revocation {
         }
 
         let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-        let is_permission = ["policy ", "group ", "acl ", "client ", "tag "].iter().any(|kind| what.starts_with(kind))
-            || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
-            || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
+        let is_permission =
+            ["policy ", "group ", "acl ", "client ", "tag ", REFERENCE].iter().any(|kind| what.starts_with(kind))
+                || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
+                || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
         is_permission.then(|| scope.strip_suffix(TRUST).map_or((Self::Other, &scope[..]), |role| (Self::Trust, role)))
     }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The scope of the entries that hold texts.
 const TEXTS: &str = "texts";
 /// Precedes a digest.
-const REFERENCE: &str = "text ";
+pub(super) const REFERENCE: &str = "text ";
 const SHORT_BYTES_MAX: usize = 256;
 
 /// Replaces the long statements among the subjects to impose (true) or lift.

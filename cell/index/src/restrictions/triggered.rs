@@ -1,17 +1,19 @@
-//! Keeps the denials that a removed tag or alias had triggered.
+//! Keeps a changed tag or alias from granting access to an earlier state.
 //!
-//! Otherwise, applying the removal to an earlier state would open data that was closed until its deletion.
+//! Otherwise, applying the change would open data that was closed until its deletion.
 
 use super::{
     attributes::{OF_RESOURCE, key_of},
-    conditions,
+    conditions, requests,
     statements::{canonical, is_denial, parse},
-    values::{common_values, is_outside, list},
+    values::{VARIABLE, common_values, is_outside, list},
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_policy::{Condition, Key, Values};
 use serde_json::{Value, json};
+use std::borrow::Cow;
 
-pub struct RemovedAttribute<'s> {
+pub struct Attribute<'s> {
     /// The scope of the identity or resource.
     holder: &'s str,
     text: String,
@@ -20,9 +22,16 @@ pub struct RemovedAttribute<'s> {
     arns: Option<Value>,
 }
 
-impl<'s> RemovedAttribute<'s> {
+/// What an attribute does to some access, compared with its absence.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Withholds,
+    Permits,
+}
+
+impl<'s> Attribute<'s> {
     pub fn of(subject: &'s Subject, account: AccountId) -> Option<Self> {
-        let Subject::Grant { scope, what } = subject else { return None };
+        let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
         if let Some(tag) = what.strip_prefix("tag ") {
             return Some(Self { holder: scope, text: format!("PrincipalTag/{tag}"), arns: None, account });
         }
@@ -34,9 +43,31 @@ impl<'s> RemovedAttribute<'s> {
     /// If the subject is a statement that withholds access because of the attribute, returns a denial of that access
     /// which does not depend on it.
     pub fn denial_for(&self, subject: &Subject) -> Option<Subject> {
+        self.denial_of(subject, Effect::Withholds)
+    }
+
+    /// Whether the subject is a statement that permits access because of this attribute, and not with the `earlier` one.
+    pub fn opens(&self, subject: &Subject, earlier: Option<&Self>) -> bool {
+        let (Subject::Grant { what, .. } | Subject::Denial { what, .. }) = subject else { return false };
+        let permits = |attribute: &Self| attribute.denial_of(subject, Effect::Permits).is_some();
+        permits(self) && (what.contains(VARIABLE) || !earlier.is_some_and(permits))
+    }
+
+    pub fn replaces(&self, other: &Self) -> bool {
+        self.holder == other.holder && key_of(&self.text) == key_of(&other.text)
+    }
+
+    /// The restriction that removes this tag from its resource, whatever its value is.
+    pub fn removal(&self) -> Option<Subject> {
+        let (key, _) = self.text.strip_prefix("Tag/")?.split_once('=')?;
+        requests::tags_removed(self.holder, &[key.into()]).pop()
+    }
+
+    /// A denial of the access on which the attribute has this effect in a statement.
+    fn denial_of(&self, subject: &Subject, effect: Effect) -> Option<Subject> {
         let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
         let original = parse(what);
-        let mut statement = self.without_test(&original)?;
+        let mut statement = self.without_test(&original, effect)?;
         let is_of_resource = original.get("Principal").or(original.get("NotPrincipal")).is_some();
 
         let scope = match &self.arns {
@@ -67,17 +98,13 @@ impl<'s> RemovedAttribute<'s> {
         Some(Subject::Denial { scope: scope.into(), what: canonical(&statement) })
     }
 
-    /// The statement as a denial, without the test by which the attribute withholds access.
-    fn without_test(&self, statement: &Value) -> Option<Value> {
-        let value = self.text.split_once('=')?.1.into();
-        let restricts = |(operator, key, values): &(&String, &String, &Value)| {
-            let passes = match operator.as_str() {
-                "Null" => Some(values.to_string().contains("false")),
-                _ => conditions::is_among(operator, &value, values).then(|| !conditions::is_negated(operator)),
-            };
-            self.has_key(key) && passes == Some(is_denial(statement))
-        };
-        let trigger = conditions::tests(&statement["Condition"]).find(restricts)?;
+    /// The statement as a denial, without the test by which the attribute has the effect.
+    fn without_test(&self, statement: &Value, effect: Effect) -> Option<Value> {
+        let (_, value) = self.text.split_once('=')?;
+        let must_pass = is_denial(statement) == (effect == Effect::Withholds);
+        let trigger = conditions::tests(&statement["Condition"]).find(|(operator, key, operands)| {
+            self.has_key(key) && decisive_result(operator, key, operands, value) == Some(must_pass)
+        })?;
 
         let mut denial = statement.clone();
         denial.as_object_mut()?.remove("Condition");
@@ -93,6 +120,23 @@ impl<'s> RemovedAttribute<'s> {
         key.strip_suffix(&key_of(&self.text))
             .is_some_and(|start| ["", "aws:", "aws:resource", "s3:bucket"].contains(&start))
     }
+}
+
+/// Whether a test passes with the value. `None` if the result is the same without it.
+fn decisive_result(operator: &str, key: &str, operands: &Value, value: &str) -> Option<bool> {
+    /// Variables get the value too, because they may have it in some request.
+    struct ForEveryKey<'v>(Option<&'v str>);
+
+    impl Values for ForEveryKey<'_> {
+        fn get(&self, _: &Key) -> Vec<Cow<'_, str>> {
+            Vec::from_iter(self.0.map(Cow::from))
+        }
+    }
+
+    let operands: Vec<_> = list(operands).iter().map(conditions::text).collect();
+    let condition = Condition::parse(operator, key, &operands, true).ok()?;
+    let [with, without] = [Some(value), None].map(|value| condition.holds(&ForEveryKey(value), false));
+    (with != without).then_some(with)
 }
 
 /// Whether the scope is the id of a user or role.

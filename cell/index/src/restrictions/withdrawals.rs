@@ -218,15 +218,11 @@ impl Withdrawals {
         self.denials.get(scope).into_iter().flatten()
     }
 
+    /// Whether a grant allows some of a withdrawn one, and was not kept at that time.
     pub fn is_withdrawn(&self, scope: &str, grant: &Value) -> bool {
         self.of(scope)
-            .any(|one| includes(&one.grant, grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
-    }
-
-    /// Whether a statement allows some of a withdrawn one, and was not kept at that time.
-    pub fn is_partly_withdrawn(&self, scope: &str, grant: &Value) -> bool {
-        self.of(scope)
-            .any(|one| allows_part_of(grant, &one.grant) && !one.remainders.iter().any(|rest| includes(rest, grant)))
+            .filter(|one| includes(&one.grant, grant) || allows_part_of(grant, &one.grant))
+            .any(|one| !one.remainders.iter().any(|rest| includes(rest, grant)))
     }
 
     /// The parts of withdrawn statements that are still allowed.
@@ -239,10 +235,7 @@ impl Withdrawals {
         });
 
         // The tenant may have added these to a statement before its withdrawal arrived.
-        let added = self
-            .of(scope)
-            .flat_map(|one| grants.iter().flat_map(|grant| differences(grant, &one.grant)))
-            .filter(|part| !self.is_partly_withdrawn(scope, part));
+        let added = self.of(scope).flat_map(|one| grants.iter().flat_map(|grant| differences(grant, &one.grant)));
 
         let mut parts = Vec::new();
         for part in kept.chain(added) {

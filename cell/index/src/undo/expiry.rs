@@ -1,6 +1,6 @@
 //! Decides which records of undo logs are deleted: those that are too old, and as many as a full cell requires. Pure.
 
-use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, Window, window};
+use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, Window, kept_window};
 use crate::{
     format,
     keys::{self, within},
@@ -35,7 +35,7 @@ pub fn due(
         if keys::undo::rewinding(account).get(view)?.is_some() {
             continue;
         }
-        let (window, presence) = (window(view, account)?, residence::of(view, account)?.presence);
+        let (window, presence) = (kept_window(view, account)?, residence::of(view, account)?.presence);
         let is_served = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),

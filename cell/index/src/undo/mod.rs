@@ -171,6 +171,12 @@ pub fn window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, S
     Ok(cell.undo.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
 }
 
+/// Like [`window`], except that no record expires while the account is suspended or deleted.
+pub fn kept_window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, StoreError> {
+    let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);
+    Ok(window(view, account)?.map(|window| if is_suspended { Window { days: u16::MAX, ..window } } else { window }))
+}
+
 /// Why an account cannot be seen as it was at a moment.
 pub fn refuses(
     view: &dyn Reader,
@@ -178,7 +184,9 @@ pub fn refuses(
     at: Timestamp,
     now: Timestamp,
 ) -> Result<Option<String>, StoreError> {
-    let Some(window) = window(view, account)? else { return Ok(Some(format!("account {account} has no undo log"))) };
+    let Some(window) = kept_window(view, account)? else {
+        return Ok(Some(format!("account {account} has no undo log")));
+    };
     let earliest = window.earliest(now);
     let [asked, from, to] = [at, earliest, now].map(date::document_date);
     Ok((!(earliest..=now).contains(&at))

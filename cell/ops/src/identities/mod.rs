@@ -183,7 +183,7 @@ impl Edit<'_> {
     }
 
     /// Makes the attributes that the request has set prevail over earlier changes that only another cell has.
-    pub(crate) fn override_unsent(&mut self, subjects: Vec<Subject>) -> Result<(), OpError> {
+    pub fn override_unsent(&mut self, subjects: Vec<Subject>) -> Result<(), OpError> {
         if !subjects.is_empty() && restrictions::lacks_changes(self.view.reader(), self.account)? {
             self.changes.push(IdentityChange::Restrict(subjects));
         }

@@ -78,11 +78,15 @@ impl Edit<'_> {
     }
 
     /// Deletes the provider with this ARN. As in IAM, it is no error if there is none.
-    pub fn delete_provider(&mut self, arn: &str) {
-        if let Ok(provider) = self.provider(arn) {
-            let name = provider_name(&provider.issuer).to_owned();
-            self.changes.push(IdentityChange::Provider { name, provider: None });
-        }
+    pub fn delete_provider(&mut self, arn: &str) -> Result<(), OpError> {
+        let Some(name) = arn.strip_prefix(&provider_arn(self.account, "")) else { return Ok(()) };
+        let Some(provider) = self.view.identity_provider(self.account, name)? else {
+            return self.override_unsent(restrictions::requests::deleted(&format!("provider {name}")));
+        };
+
+        let name = provider_name(&provider.issuer).to_owned();
+        self.changes.push(IdentityChange::Provider { name, provider: None });
+        Ok(())
     }
 
     fn put_provider(&mut self, provider: IdentityProvider) {

@@ -72,13 +72,14 @@ impl Topics<'_> {
     /// Also deletes the undelivered messages of webhooks. Succeeds if the topic does not exist.
     pub async fn delete(self, arn: &str) -> Result<(), OpError> {
         identities::change(self.cell, self.caller, |edit| {
-            if !edit.is_repeated
-                && let Some(topic) = self.find(edit.view, "sns:DeleteTopic", arn)?
-            {
+            if edit.is_repeated {
+                return Ok(());
+            }
+            if let Some(topic) = self.find(edit.view, "sns:DeleteTopic", arn)? {
                 topic.subscriptions.into_iter().for_each(|subscription| delete_hidden_queue(edit, subscription));
                 edit.changes.push(IdentityChange::Topic { name: topic.name, topic: None });
             }
-            Ok(())
+            edit.override_unsent(requests::deleted(&format!("topic {}", arn.rsplit(':').next().unwrap_or(arn))))
         })
         .await
     }

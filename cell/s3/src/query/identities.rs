@@ -12,6 +12,7 @@ use bulkhead_cell_index::{
         Identity,
         IdentityKind::{self, Group, Role, User},
     },
+    restrictions::requests,
     seal::CellKey,
 };
 use bulkhead_cell_ops::{
@@ -99,21 +100,23 @@ fn listed(
 }
 
 pub fn tag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    edit.change(kind, name(form, kind)?, |identity| {
-        let tags = form.tags();
+    let tags = form.tags();
+    let identity = edit.change(kind, name(form, kind)?, |identity| {
         identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| is_same_key(key, other)));
-        identity.tags.extend(tags);
+        identity.tags.extend(tags.clone());
         Ok(())
     })?;
+    edit.override_unsent(requests::identity_tags_set(&identity.id, &tags))?;
     nothing()
 }
 
 pub fn untag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
     let keys = form.tag_keys();
-    edit.change(kind, name(form, kind)?, |identity| {
+    let identity = edit.change(kind, name(form, kind)?, |identity| {
         identity.tags.retain(|(key, _)| !keys.iter().any(|other| is_same_key(key, other)));
         Ok(())
     })?;
+    edit.override_unsent(requests::identity_tags_removed(&identity.id, &keys))?;
     nothing()
 }
 

@@ -59,7 +59,7 @@ pub fn list(_: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
 }
 
 pub fn delete(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.delete_provider(form.need(ARN)?);
+    edit.delete_provider(form.need(ARN)?)?;
     nothing()
 }
 

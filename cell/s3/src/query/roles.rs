@@ -9,6 +9,7 @@ use crate::xml::Xml;
 use bulkhead_cell_index::{
     date::document_date,
     identity::{IdentityKind, Role},
+    restrictions::requests,
     seal::CellKey,
 };
 use bulkhead_cell_limits::{
@@ -69,7 +70,7 @@ pub fn get(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
 
 pub fn update(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
     let seconds = form.seconds("MaxSessionDuration", 0)?;
-    edit.change_role(form.need("RoleName")?, |role| {
+    let changed = edit.change_role(form.need("RoleName")?, |role| {
         if let Some(description) = form.given("Description") {
             role.description = some_text(description);
         }
@@ -77,6 +78,10 @@ pub fn update(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
             role.session_seconds_max = seconds;
         }
     })?;
+    if form.get("MaxSessionDuration").is_some() {
+        edit.override_unsent(requests::session_duration_set(&changed.id, seconds))?;
+    }
+
     // Unlike those of other changes, the answer has a result, which is empty.
     document(|_| {})
 }

@@ -13,6 +13,7 @@ use bulkhead_cell_index::{
     list::ListQuery,
     past::PastBucket,
     record::{BucketId, Credential, Etag, Layout},
+    restrictions::RestrictCommand,
     rewind::Target,
     testing::{
         MIB, START, World, account, delete,
@@ -22,7 +23,10 @@ use bulkhead_cell_index::{
     version::{Tags, VersionName},
     view::IndexView,
 };
-use bulkhead_model::AccessKeyId;
+use bulkhead_model::{
+    AccessKeyId,
+    restrictions::{Restrictions, Subject},
+};
 use bulkhead_replica::MemoryStore;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -274,4 +278,22 @@ fn users_come_back_without_their_keys_and_newer_ones_go_with_theirs() {
     assert_eq!(users.into_iter().map(|user| user.id).collect::<Vec<_>>(), ["first", "stays"]);
     let keys = bulkhead_cell_index::copy::access_keys(&world.store, account(1), &[], 10).expect("memory");
     assert_eq!(keys, [AccessKeyId::of_user(account(1), 2)]);
+}
+
+#[test]
+fn undo_log_does_not_expire_while_its_account_is_suspended() {
+    let mut world = logged(World::new());
+    let bucket = world.bucket("b", 1);
+    put_large(&mut world, bucket, "k", 1, MIB);
+    let before = moment(&mut world);
+    put_large(&mut world, bucket, "k", 2, MIB);
+    let mut restrictions = Restrictions::default();
+    restrictions.impose(Subject::Suspension, world.time);
+    world.must(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+
+    world.time = world.time.plus(DAY * 400);
+    forget(&mut world, None);
+
+    assert_eq!(size(&world, 1).bytes, MIB);
+    assert!(begin(&mut world, whole(before)).is_ok());
 }

@@ -64,6 +64,11 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             // A repeated command must not pause what was confirmed in between.
             if let Presence::Copy { .. } = presence {
                 merge(draft, account, &restrictions)?;
+                let missed =
+                    sessions::missed_before_activation(&restrictions::of(draft.view(), account)?, &restrictions);
+                if sessions::has_late_revocation(&missed) {
+                    sessions::revoke_undue(draft, account, &missed)?;
+                }
                 if pauses_deliveries {
                     pause_deliveries(draft, &ItemRow::all(draft, account)?)?;
                 }
@@ -287,7 +292,9 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
             let kept = if may_keep { webhooks::kept_row(draft, *account, item)? } else { None };
             let is_kept = kept.is_some();
             draft.put_or_delete(*family, key, restricted.or(kept));
-            draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
+            if !filter.is_late || !awaits_review(draft, *account, item)? {
+                draft.put(keys::restrictions::withdrawn(*account, item), &Withdrawn { item: item.clone(), original });
+            }
             if is_kept || !item.is_webhook() {
                 draft.put(keys::restrictions::paused(*account, item), &Paused(item.clone()));
             }
@@ -295,6 +302,14 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
         }
     }
     Ok(())
+}
+
+/// Whether an earlier command has saved the item's value for a review that is still open. The review then also covers
+/// the withdrawals that arrive later, except the revocation of a key.
+fn awaits_review(draft: &Draft<'_>, account: AccountId, item: &Item) -> Result<bool, StoreError> {
+    Ok(item.kind != ItemKind::AccessKey
+        && keys::restrictions::withdrawn(account, item).get(draft.view())?.is_some()
+        && keys::restrictions::paused(account, item).get(draft.view())?.is_some())
 }
 
 /// Makes the withdrawals final that an operator has confirmed, so that undoing later ones does not undo them too.

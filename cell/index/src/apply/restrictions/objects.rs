@@ -2,7 +2,7 @@
 
 use super::{inherit_denials, update};
 use crate::{
-    apply::{Decision, draft::Draft, moves},
+    apply::{Decision, draft::Draft},
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
@@ -17,7 +17,6 @@ use bulkhead_model::{
     AccountId, Epoch, Timestamp,
     restrictions::{Entry, Restrictions, Subject},
 };
-use bulkhead_moves::Presence;
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
@@ -49,7 +48,7 @@ pub fn track(
     if draft.cell_format < V15 || state.owner.is_reserved() {
         return Ok(());
     }
-    kinds.into_iter().try_for_each(|kind| impose(draft, state, kind))
+    kinds.into_iter().try_for_each(|kind| impose(draft, state.owner, state.name.clone(), kind))
 }
 
 /// Setting an ACL or tags may change nothing here, and yet withdraw access that an unsent write of the object grants.
@@ -98,9 +97,8 @@ fn kms_key(object: &Object) -> Option<NamedKeyId> {
     }
 }
 
-fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<(), StoreError> {
-    let Presence::Serving { epoch } = moves::residence(draft, state.owner)?.presence else { return Ok(()) };
-    let bucket = state.name.clone();
+fn impose(draft: &mut Draft<'_>, account: AccountId, bucket: String, kind: ItemKind) -> Result<(), StoreError> {
+    let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
     let subject = if kind == ItemKind::ObjectAcls {
         Subject::ObjectAcls { bucket, epoch }
     } else if kind == ItemKind::ObjectProtection {
@@ -110,9 +108,9 @@ fn impose(draft: &mut Draft<'_>, state: &BucketState, kind: ItemKind) -> Result<
     };
 
     let now = draft.time();
-    let row = keys::restrictions::entry(state.owner, &subject);
+    let row = keys::restrictions::entry(account, &subject);
     let Some(known) = draft.get(&row)? else {
-        return update(draft, state.owner, |record| record.impose(subject, now));
+        return update(draft, account, |record| record.impose(subject, now));
     };
     // The record does not grow, so a frequent call need not read all of it.
     let entry = Entry { imposed: now.max(Timestamp(known.entry.imposed.0 + 1)), is_lifted: false };
@@ -170,7 +168,7 @@ pub(super) fn record_copy(
     source: &str,
     destination: &str,
 ) -> Result<(), StoreError> {
-    let Presence::Serving { epoch } = moves::residence(draft, account)?.presence else { return Ok(()) };
+    let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
     if !restrictions::is_paused(draft.view(), account, ItemKind::ObjectTags, source)? {
         return super::impose(draft, account, [restrictions::copy_subject(source, destination, epoch)]);
     }
@@ -249,6 +247,9 @@ pub(super) fn resume(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&
     for item in restrictions::paused(draft.view(), account)? {
         if item.is_object_access() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
             draft.delete(keys::restrictions::paused(account, &item));
+
+            // A state from the time of the pause still has the outdated ACLs or tags.
+            impose(draft, account, keys::buckets::name(&item.name)?, item.kind)?;
         }
     }
     Ok(())

@@ -15,10 +15,10 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Entry, Restrictions, Subject},
 };
 use bulkhead_replica::StoreError;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 const ROLE_ID_PREFIX: &str = "AROA";
 
@@ -36,7 +36,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
         report(draft, account, &key);
         issuers.insert(key);
     }
-    let since = missing_since(&own, new);
+    let since = missing_since(draft, account, new)?;
     if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
     }
@@ -53,6 +53,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
 
     // A token does not record the whole chain of roles that led to it.
     issuers.insert(CHAINED_SESSIONS.into());
+    report(draft, account, CHAINED_SESSIONS);
 
     draft.put(unreported(account), &());
     impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
@@ -60,14 +61,49 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
 
 /// Signing out does not count, because it is routine.
 pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
-    new.imposed().any(|subject| Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Links(_)))
+    new.imposed().any(is_marker)
+}
+
+fn is_marker(subject: &Subject) -> bool {
+    Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Links(_))
 }
 
 /// The time of the first new entry, or of the last recovery if the other cell went on serving after that.
-fn missing_since(own: &Restrictions, new: &Restrictions) -> Timestamp {
-    let recovered = own.entries().filter(|(subject, _)| subject.is_loss()).map(|(_, entry)| entry.imposed).max();
+/// The recovery also counts by this cell's clock, which has dated the sessions.
+fn missing_since(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> Result<Timestamp, StoreError> {
+    let losses = restrictions::losses(draft.view(), account)?;
+    let recovered = losses.map(|loss| loss.entry.imposed.min(loss.applied)).max();
     let imposed = new.entries().filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed);
-    imposed.chain(recovered).min().unwrap_or_default()
+    Ok(imposed.chain(recovered).min().unwrap_or_default())
+}
+
+/// When a copy with the restrictions `own` is activated, returns those that the account may have lacked since an
+/// earlier recovery. The sessions of that time are valid in every cell.
+pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions) -> Restrictions {
+    let new = known.unknown_to(own);
+    let last_own_loss = gaps(own).last().map(|gap| *gap.end());
+    let mut missed = new.clone().filter(|subject, entry| !subject.is_loss() && Some(entry.imposed) <= last_own_loss);
+
+    // The last gap is that of this activation. During the others, this copy may have had unsent revocations.
+    for gap in gaps(&new).into_iter().rev().skip(1) {
+        let unsent = own.entries().filter(|(_, entry)| entry.imposed >= *gap.start());
+        let markers = unsent.filter(|(subject, _)| is_marker(subject));
+        let entry = Entry { imposed: *gap.start(), is_lifted: false };
+        missed = missed.merge(&Vec::from_iter(markers.map(|(subject, _)| (subject.clone(), entry))).into());
+    }
+    missed
+}
+
+/// The periods whose changes a recovery may have lost, in the order of the recoveries.
+fn gaps(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
+    let mut gaps = Vec::new();
+    for (subject, entry) in restrictions.entries() {
+        if let Subject::LostReplicas(since) = subject {
+            gaps.push(*since..=entry.imposed);
+        }
+    }
+    gaps.sort_by_key(|gap| *gap.end());
+    gaps
 }
 
 fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {

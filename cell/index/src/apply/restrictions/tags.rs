@@ -9,7 +9,7 @@ use crate::{
         attributes::{self, OF_RESOURCE},
         grants::Filter,
         requests, texts,
-        triggered::RemovedAttribute,
+        triggered::Attribute,
     },
 };
 use bulkhead_model::{
@@ -52,8 +52,8 @@ pub(super) fn newly_tested_tags(
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let mut statements = String::new();
     for (subject, is_imposed) in changes {
-        if let Subject::Denial { what, .. } | Subject::Remainder { what, .. } = subject
-            && *is_imposed
+        if let (Subject::Denial { what, .. } | Subject::Remainder { what, .. }, true)
+        | (Subject::Grant { what, .. }, false) = (subject, is_imposed)
             && what.starts_with('{')
         {
             statements += &what.to_ascii_lowercase();
@@ -78,15 +78,15 @@ pub(super) fn newly_tested_tags(
     Ok(tested.map(|subject| (subject, true)).collect())
 }
 
-/// The denials that keep data closed when `selected` removes tags or aliases from the account's rows.
+/// The restrictions that keep data closed when `selected` changes tags or aliases in the account's rows. A new tag that
+/// would grant access is left out, and the denials of each tag that is left out stay in force.
 pub(super) fn triggered_denials(
     draft: &Draft<'_>,
     account: AccountId,
     selected: &Restrictions,
 ) -> Result<BTreeSet<Subject>, StoreError> {
-    let removed: Vec<_> =
-        selected.imposed().filter_map(|one| Some((one, RemovedAttribute::of(one, account)?))).collect();
-    if removed.is_empty() {
+    let changed: Vec<_> = selected.imposed().filter_map(|one| Some((one, Attribute::of(one, account)?))).collect();
+    if changed.is_empty() {
         return Ok(BTreeSet::new());
     }
 
@@ -94,15 +94,37 @@ pub(super) fn triggered_denials(
     for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
         current.apply(draft, account, &item, draft.now(family, &key)?)?;
     }
+    let present: Vec<_> = current.seen.iter().filter_map(|one| Attribute::of(one, account)).collect();
+
     // A rewind may not have brought back the rows of the recorded denials yet.
     let record = restrictions::of(draft.view(), account)?;
     let recorded = texts::expand(&record, &record).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
-    let has_condition = |subject: &&Subject| matches!(subject, Subject::Grant { what, .. } | Subject::Denial { what, .. } if what.contains("Condition"));
     let statements: BTreeSet<_> = current.seen.iter().chain(recorded.imposed()).filter(has_condition).collect();
 
-    let mut denials = BTreeSet::new();
-    for (_, attribute) in removed.iter().filter(|(subject, _)| current.seen.contains(subject)) {
-        denials.extend(statements.iter().filter_map(|statement| attribute.denial_for(statement)));
+    let all = record.merge(selected);
+    let latest = texts::expand(&attributes::without_replaced(selected, &all), &all);
+    let added = latest.imposed().filter(|subject| !matches!(subject, Subject::Grant { .. })).filter(has_condition);
+    let with_added: BTreeSet<_> = added.chain(statements.iter().copied()).collect();
+
+    let mut subjects = BTreeSet::new();
+    for (subject, attribute) in &changed {
+        match (subject, current.seen.contains(subject), attribute.removal()) {
+            (Subject::Grant { .. }, true, _) => {
+                subjects.extend(statements.iter().filter_map(|statement| attribute.denial_for(statement)));
+            }
+            (Subject::Denial { .. }, false, Some(removal)) if latest.get(subject).is_some() => {
+                let earlier = present.iter().find(|other| attribute.replaces(other));
+                if statements.iter().any(|statement| attribute.opens(statement, earlier)) {
+                    subjects.insert(removal);
+                    subjects.extend(with_added.iter().filter_map(|statement| attribute.denial_for(statement)));
+                }
+            }
+            _ => {}
+        }
     }
-    Ok(denials)
+    Ok(subjects)
+}
+
+fn has_condition(subject: &&Subject) -> bool {
+    matches!(subject, Subject::Grant { what, .. } | Subject::Denial { what, .. } if what.contains("Condition"))
 }

@@ -1,7 +1,7 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
+    awaits_review, filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
     rows::{ItemRow, account_of},
     tags::{drop_labels, newly_tested_tags, triggered_denials},
     update,
@@ -28,7 +28,6 @@ use crate::{
     undo::UndoCommand,
 };
 use bulkhead_model::{AccountId, restrictions::Subject};
-use bulkhead_moves::Presence;
 use bulkhead_replica::{StoreError, record::Record};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +59,8 @@ impl Source {
 
 /// Precedes the scope of the grants that a deleted bucket or queue had.
 const DELETED: &str = "deleted ";
+/// Among those grants, shows that the bucket may have lacked the default blocks of ACLs and public access.
+const OWN_SETTINGS: &str = "own settings";
 
 /// For each account, the subjects to impose (true) or lift.
 type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
@@ -112,7 +113,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     let now = draft.time();
     for (account, mut changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty())
     {
-        if let Presence::Serving { epoch } = moves::residence(draft, account)?.presence {
+        if let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? {
             let imposed = changes.iter().filter(|(_, is_imposed)| *is_imposed);
             let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
             changes.extend(kinds.into_iter().map(|kind| (kind.marker(epoch), true)));
@@ -143,19 +144,24 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
 
     let withdrawn = keys::restrictions::withdrawn(row.account, &row.item);
     let is_just_restricted = draft.get(&withdrawn)? != withdrawn.get(draft.view())?;
-    if is_just_restricted {
+    if is_just_restricted || source == Source::Directory && awaits_review(draft, row.account, &row.item)? {
         return Ok(());
     }
+
+    let paused = keys::restrictions::paused(row.account, &row.item);
+    let may_be_renamed = draft.stored(row.family, &row.key)?.is_none();
     if source == Source::Request
-        && draft.get(&withdrawn)?.is_some()
+        && (may_be_renamed || draft.get(&withdrawn)?.is_some())
         && let Some(identity) = without_lockout(draft, row)?
     {
+        if may_be_renamed {
+            draft.put(paused, &Paused(row.item.clone()));
+        }
         draft.put(withdrawn, &Withdrawn { item: row.item.clone(), original: Some(format::encode(&identity).into()) });
         return Ok(());
     }
     delete_if_stored(draft, withdrawn)?;
 
-    let paused = keys::restrictions::paused(row.account, &row.item);
     match (row.item.kind, draft.now(row.family, &row.key)?) {
         (ItemKind::Lifecycle, Some(value)) if !format::decode::<Lifecycle>(&value)?.paused.is_empty() => {
             draft.put(paused, &Paused(row.item.clone()));
@@ -167,17 +173,14 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
     Ok(())
 }
 
-/// If a request has changed the tags or the path of an identity that is locked out, returns the identity without that
-/// denial. The identity stays listed for review, because repeating a lost change does not end the lockout.
+/// If the row is an identity that is locked out, returns the identity without that denial. The identity stays listed
+/// for review, because repeating a lost change does not end the lockout.
 fn without_lockout(draft: &Draft<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
-    let values = draft.stored(row.family, &row.key)?.zip(draft.now(row.family, &row.key)?);
-    let Some((before, after)) = values.filter(|_| matches!(row.item.kind, ItemKind::User | ItemKind::Role)) else {
-        return Ok(None);
-    };
+    let is_identity = matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role);
+    let Some(value) = draft.now(row.family, &row.key)?.filter(|_| is_identity) else { return Ok(None) };
 
-    let mut identity = format::decode(&after)?;
-    let has_new_attributes = attributes::of_principal(&format::decode(&before)?) != attributes::of_principal(&identity);
-    Ok((has_new_attributes && grants::remove_lockout(&mut identity, row.account)).then_some(identity))
+    let mut identity = format::decode(&value)?;
+    Ok(grants::remove_lockout(&mut identity, row.account).then_some(identity))
 }
 
 fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(), StoreError> {
@@ -276,6 +279,10 @@ fn changed_grants<'r>(
             is_repeated = true;
         }
         if is_resource_deleted(draft, row)? {
+            if item.kind == ItemKind::BucketAccess && old.is_some() {
+                let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
+                deleted.seen.insert(Subject::Grant { scope, what: OWN_SETTINGS.into() });
+            }
             if item.kind != ItemKind::KmsKey {
                 deleted.apply(draft, *account, item, old)?;
             }
@@ -407,7 +414,11 @@ fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Ch
                 && scope.strip_prefix(DELETED) == Some(&new)
             {
                 let grant = Subject::Grant { scope: new.clone(), what: what.clone() };
-                changes.entry(account).or_default().extend(withdrawals::between(&[grant].into(), &BTreeSet::new()));
+                let mut defaults = Filter::default();
+                if let Some(name) = new.strip_prefix("bucket ").filter(|_| what == OWN_SETTINGS) {
+                    defaults.apply(draft, account, &Item::new(ItemKind::BucketAccess, name), None)?;
+                }
+                changes.entry(account).or_default().extend(withdrawals::between(&[grant].into(), &defaults.seen));
             }
         }
     }

@@ -380,8 +380,7 @@ impl Filter {
     /// Whether a grant is not known to be withdrawn.
     fn is_current(&mut self, scope: &str, what: String) -> bool {
         let grant = statements::parse(&what);
-        let is_withdrawn =
-            self.imposed.is_withdrawn(scope, &grant) || self.is_late && self.imposed.is_partly_withdrawn(scope, &grant);
+        let is_withdrawn = self.imposed.is_withdrawn(scope, &grant);
         self.seen.insert(Subject::Grant { scope: scope.into(), what });
         !is_withdrawn
     }

@@ -1,0 +1,43 @@
+"""A later change of a tag opens no data of the state that comes back."""
+
+import pytest
+from support.disasters import lose
+from support.errors import DENIED, OK, outcome
+from support.fleet import one_cell
+from support.identities import create_user
+from support.policies import allow, deny_if, policy, tags
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+def test_denial_by_a_removed_tag_holds_for_any_operator(fleet, account):
+    iam = account.client("iam")
+    tests = {"StringEqualsIgnoreCase": "contractor", "StringLike": "?ontractor", "StringEquals": "other"}
+    users = []
+    for operator, value in tests.items():
+        denial = deny_if("s3:*", {operator: {"aws:PrincipalTag/kind": value}})
+        users.append(create_user(account, operator, policy(allow(), denial)))
+        iam.tag_user(UserName=operator, Tags=tags(kind="Contractor"))
+
+    lose(fleet, account, lambda: [iam.untag_user(UserName=name, TagKeys=["kind"]) for name in tests], "rewind")
+
+    assert [outcome(user.s3.list_buckets) for user in users] == [DENIED, DENIED, OK]
+
+
+def test_new_tag_of_a_queue_only_withdraws_access(fleet, account):
+    def tagged(value):
+        return {"StringEquals": {"aws:ResourceTag/env": value}}
+
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="jobs", tags={"env": "prod"})["QueueUrl"]
+    policies = {
+        "gains": policy(allow(Condition=tagged("dev"))),
+        "loses": policy(allow(Condition=tagged("prod"))),
+        "denied": policy(allow(), deny_if("sqs:*", tagged("dev"))),
+        "unaffected": policy(allow()),
+    }
+    users = {name: create_user(account, name, text).client("sqs") for name, text in policies.items()}
+
+    lose(fleet, account, lambda: sqs.tag_queue(QueueUrl=url, Tags={"env": "dev"}))
+
+    assert [name for name, user in users.items() if outcome(user.receive_message, QueueUrl=url) == OK] == ["unaffected"]

@@ -1,0 +1,58 @@
+"""An account is forced back to a cell that has changes which it never sent."""
+
+import pytest
+from support.errors import DENIED, OK, outcome
+from support.fleet import one_cell, wait
+from support.identities import create_user
+from support.policies import allow, policy, tags
+from support.sessions import assume, client, role, tenant
+from support.unsent import fail_over_unnoticed, force_failback
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+def test_requests_that_changed_nothing_withdraw_unsent_access(fleet):
+    account = tenant(fleet, "data")
+    iam, sns = account.iam, account.client("sns")
+    finance = policy(allow(Condition={"StringEquals": {"aws:PrincipalTag/team": "finance"}}))
+    users = {name: create_user(account, name, finance) for name in ("untagged", "retagged", "stayer")}
+    iam.tag_user(UserName="retagged", Tags=tags(team="sales"))
+    role_name = role(account).split("/")[1]
+    account.client("sqs").create_queue(QueueName="feed")
+    topic = f"arn:aws:sns:us-east-1:{account.id}:news"
+    fleet.standby(account)
+
+    def grant():
+        for name in users:
+            iam.tag_user(UserName=name, Tags=tags(team="finance"))
+        iam.update_role(RoleName=role_name, MaxSessionDuration=7200)
+        sns.create_topic(Name="news")
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=f"arn:aws:sqs:us-east-1:{account.id}:feed")
+
+    fail_over_unnoticed(fleet, account, grant)
+    iam.untag_user(UserName="untagged", TagKeys=["team"])
+    iam.tag_user(UserName="retagged", Tags=tags(team="sales"))
+    iam.update_role(RoleName=role_name, MaxSessionDuration=3600)
+    sns.delete_topic(TopicArn=topic)
+
+    force_failback(fleet, account)
+
+    assert [outcome(user.s3.list_buckets) for user in users.values()] == [DENIED, DENIED, OK]
+    assert iam.get_role(RoleName=role_name)["Role"]["MaxSessionDuration"] == 3600
+    assert sns.list_subscriptions()["Subscriptions"] == []
+
+
+def test_session_that_a_deleted_key_obtained_in_the_other_cell_ends(fleet):
+    account = tenant(fleet, "data")
+    leaver, stayer = (create_user(account, name, policy(allow())) for name in ("leaver", "stayer"))
+    arn = role(account)
+    fleet.standby(account)
+    key = leaver.key["access_key_id"]
+    fail_over_unnoticed(fleet, account, lambda: account.iam.delete_access_key(UserName="leaver", AccessKeyId=key))
+    undue, proper = (client(account, assume(user.client("sts"), arn)) for user in (leaver, stayer))
+
+    force_failback(fleet, account)
+
+    wait("the other session", proper.list_buckets)
+    assert outcome(undue.list_buckets) != OK
+    assert "sessions and share links" in fleet.run("account", "timers", account.id).output

@@ -1,0 +1,67 @@
+"""Objects that were public come back after they were made private."""
+
+import pytest
+from support.disasters import (
+    health,
+    lose,
+    recover_from_third_node,
+    rewind_target,
+    stop_third_node,
+)
+from support.errors import DENIED
+from support.fleet import one_cell, read, wait
+from support.sessions import anonymous
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+@pytest.fixture(autouse=True)
+def public_objects(fleet, account):
+    fleet.run("account", "undo-log", account.id, "--days", 1)
+    account.s3.create_bucket(Bucket="data", ObjectOwnership="BucketOwnerPreferred")
+    account.s3.delete_public_access_block(Bucket="data")
+    for key in "ab":
+        account.s3.put_object(Bucket="data", Key=key, Body=b"x", ACL="public-read")
+    wait("public access", lambda: read(anonymous(fleet), "data", "a") == b"x")
+
+
+@pytest.mark.parametrize("way", ["cell", "rewind"])
+def test_bucket_that_was_created_again_keeps_its_default_blocks(fleet, account, way):
+    def recreate():
+        for key in "ab":
+            account.s3.delete_object(Bucket="data", Key=key)
+        account.s3.delete_bucket(Bucket="data")
+        wait("the name", lambda: account.s3.create_bucket(Bucket="data"))
+
+    lose(fleet, account, recreate, way)
+
+    account.assert_holds("data", {"a": b"x"})
+    assert read(anonymous(fleet), "data", "a") == DENIED
+
+
+def test_later_change_of_an_acl_does_not_hide_one_on_expelled_nodes(fleet, account):
+    stop_third_node(fleet, "c1")
+    fleet.control_plane("stop")
+    wait("the revocation", lambda: account.s3.put_object_acl(Bucket="data", Key="a", ACL="private"))
+    account.client("iam").create_user(UserName="later")
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    fleet.control_plane("start")
+    recover_from_third_node(fleet, "c1")
+    wait("the other revocation", lambda: account.s3.put_object_acl(Bucket="data", Key="b", ACL="private"))
+
+    fleet.run("node", "start", "--wait=0", "c1-1", "c1-2")
+
+    wait("the expulsion", lambda: health(fleet).count("cannot rejoin") == 2)
+    wait("the revocation", lambda: read(anonymous(fleet), "data", "a") == DENIED)
+
+
+def test_rewind_to_the_time_of_a_pause_pauses_acls_again(fleet, account):
+    lose(fleet, account, lambda: account.s3.put_object_acl(Bucket="data", Key="a", ACL="private"), "rewind")
+    paused_at = rewind_target(fleet, account)
+    account.s3.delete_object(Bucket="data", Key="a")
+    fleet.run("account", "timers", account.id, "--confirm", "--object-access", "--yes")
+
+    fleet.run("account", "rewind", account.id, "--at", paused_at, "--yes")
+
+    account.assert_holds("data", {"a": b"x"})
+    assert read(anonymous(fleet), "data", "a") == DENIED
