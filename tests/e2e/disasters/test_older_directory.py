@@ -440,3 +440,36 @@ def test_key_that_only_an_unreachable_cell_knows_is_not_called_invalid(fleet):
     wait("a temporary error", lambda: outcome(account.s3.list_buckets) == "ServiceUnavailable")
     fleet.run("cell", "write-off", home, "--yes")
     wait("a permanent error", lambda: outcome(account.s3.list_buckets) == "InvalidAccessKeyId")
+
+
+def test_token_that_is_revoked_during_a_recovery_stays_revoked_in_the_next_one(fleet):
+    fleet.run("token", "create", "--name", "former", "--role", "admin")
+    older = snapshot(fleet)
+    fleet.nodes("kill", "c2")
+    recover_directory_on_hold(fleet, older)
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+
+    recover_directory_on_hold(fleet, older)
+
+    assert "former" not in fleet.run("token", "list").output
+
+
+@one_cell
+def test_repeated_revocation_does_not_hide_the_misuse_of_a_token(fleet):
+    token = Path(fleet.dir, "former.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
+    older = snapshot(fleet)
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, "c1", '{"token":'))
+    fleet.nodes("kill", "c1")
+    fleet.lose_directory()
+    fleet.fails("control-plane", "recover", older, "--wait", 1)
+    wait("the snapshot", lambda: fleet.run("--token-file", token, "token", "create", "--name", "new", "--role", "admin"))
+    fleet.run("token", "revoke", "former")
+
+    fleet.nodes("start", "c1")
+
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]

@@ -1,7 +1,7 @@
 //! Keeps the directory's accounts, keys and tokens in agreement with its copies of `Restrictions`.
 
 use super::{
-    revoked_tokens::{self, initial_token},
+    revoked_tokens::{self, TokenMarker, initial_token},
     settings,
 };
 use crate::{
@@ -184,7 +184,12 @@ fn changes_in(set: &ChangeSet<'_>, mutation: &Mutation) -> Result<Option<(Option
         let is_new = after.is_some_and(|after| after.state == CellState::Requested);
         if is_new { Some((None, earlier_expulsions(set, &name)?)) } else { None }
     } else if family == keys::TOKENS && value.is_none() {
-        read::token(set.view, &name)?.map(|token| (None, vec![(Subject::Token(token.digest), true)]))
+        read::token(set.view, &name)?.map(|token| {
+            let marker = TokenMarker::new(&name, &token, set.time()).subject();
+            (None, vec![(Subject::Token(token.digest), true), (marker, true)])
+        })
+    } else if let Some(digest) = name.strip_prefix(keys::REMOVED_HOSTS).filter(|_| family == keys::META) {
+        Some((None, vec![(Subject::Token(digest.into()), true)]))
     } else {
         let digest = name.strip_prefix(keys::REVOKED).filter(|_| family == keys::META);
         digest.map(|digest| (None, vec![(Subject::Token(digest.into()), true), (initial_token(), true)]))

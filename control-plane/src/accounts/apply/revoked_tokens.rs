@@ -4,7 +4,7 @@ use crate::directory::{
     caller::FIRST_TOKEN,
     change_set::ChangeSet,
     keys, read,
-    record::{Account, AuditRecord, Key},
+    record::{Account, AuditRecord, Key, TokenRecord},
 };
 use bulkhead_api::Role;
 use bulkhead_model::{
@@ -13,7 +13,7 @@ use bulkhead_model::{
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::{Reader, StoreError};
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -29,13 +29,35 @@ pub fn initial_token() -> Subject {
     Subject::Token("initial".into())
 }
 
+/// Accompanies each revocation of a token, so that repeating the revocation in a recovered directory does not hide the
+/// time of the first one.
+#[derive(Serialize, Deserialize)]
+pub struct TokenMarker {
+    name: String,
+    digest: String,
+    is_admin: bool,
+    at: Timestamp,
+}
+
+impl TokenMarker {
+    pub fn new(name: &str, token: &TokenRecord, at: Timestamp) -> Self {
+        Self { name: name.into(), digest: token.digest.clone(), is_admin: token.role == Role::Admin, at }
+    }
+
+    pub fn subject(&self) -> Subject {
+        Subject::Token(serde_json::to_string(self).expect("plain data"))
+    }
+}
+
 pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictions) -> Result<Misuse, StoreError> {
     let tokens = read::tokens(set.view)?;
     let mut revoked = BTreeMap::new();
     let mut admin_revocations = Vec::new();
-    if let Some(entry) = merged.newer_than(known).get(&initial_token()) {
-        revoked.insert(FIRST_TOKEN.to_owned(), entry.imposed);
-        admin_revocations.push(entry.imposed);
+    for (subject, entry) in merged.newer_than(known).entries() {
+        if let Some((name, is_admin)) = caller_without_record(set.view, known, subject)? {
+            revoked.insert(name, entry.imposed);
+            admin_revocations.extend(is_admin.then_some(entry.imposed));
+        }
     }
     for (name, token) in &tokens {
         if let Some(entry) = merged.get(&Subject::Token(token.digest.clone())) {
@@ -50,14 +72,43 @@ pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictio
             set.delete_token(&name)?;
         }
     }
+    // A host that still has nodes in this directory keeps its record, but its token is refused.
+    for (name, host) in read::hosts::hosts(set.view)? {
+        let is_unused = host.running().next().is_none() && host.control_plane.is_none();
+        if is_unused && merged.get(&Subject::Token(host.token_digest.clone())).is_some() {
+            set.remove_host(&name, &host);
+            set.delete(keys::META, keys::worker_role(&name));
+        }
+    }
     // The first token is in a file, and has no record to delete.
     for subject in merged.imposed() {
-        if let Subject::Token(digest) = subject {
+        if let Subject::Token(digest) = subject
+            && parse::<TokenMarker>(Some(digest)).is_none()
+        {
             set.put(keys::META, keys::revoked(digest), &());
         }
     }
 
     if revoked.is_empty() { Ok(Misuse::default()) } else { find_misuse(set.view, revoked) }
+}
+
+/// If this directory may have accepted a caller despite a revocation, and has no record of that caller, returns the
+/// caller's name and whether it may be an admin.
+fn caller_without_record(
+    view: &dyn Reader,
+    known: &Restrictions,
+    revocation: &Subject,
+) -> Result<Option<(String, bool)>, StoreError> {
+    Ok(match revocation {
+        Subject::Token(_) if *revocation == initial_token() => Some((FIRST_TOKEN.into(), true)),
+        Subject::Token(text) => parse::<TokenMarker>(Some(text))
+            .filter(|marker| {
+                known.get(&Subject::Token(marker.digest.clone())).is_some_and(|own| own.imposed > marker.at)
+            })
+            .map(|marker| (marker.name, marker.is_admin)),
+        Subject::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), true)),
+        _ => None,
+    })
 }
 
 /// `revoked` has the time of each token's revocation.

@@ -257,8 +257,14 @@ pub async fn restrict(
     let account = unchecked.account;
     copies::import_last_backup(cx, cell, account).await?;
 
-    // A directory on hold cannot rule out that the account had left the cell.
-    let feed = (!read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
+    // If the index has missed the account's arrival, the loss goes beyond this cell's feed. A directory on hold cannot
+    // rule that out.
+    let epoch = read::account(&cx.directory.local_view(), account)?.map(|record| record.epoch);
+    let has_arrived = match link(cx, cell, account).await?.status().await?.presence {
+        Presence::Serving { epoch: own } | Presence::Fenced { epoch: own } => Some(own) >= epoch,
+        Presence::Absent { .. } | Presence::Copy { .. } => false,
+    };
+    let feed = (has_arrived && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
     let loss = restrictions::Loss { since: recovery.last_change, cell: feed, position: unchecked.feed_end };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
     Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)

@@ -1,8 +1,10 @@
 //! Tests of hosts in the directory, and of the decisions about them.
 
 use crate::{
+    accounts::command::MergeRestrictions,
     directory::{
         command::hosts::HostCommand,
+        read,
         record::{
             Cell,
             hosts::{DesiredState, HostRecord, Machine, NodeRef, Placed, Roles, Turn, WorkerRole},
@@ -264,4 +266,16 @@ async fn every_host_of_the_largest_fleet_is_heard_and_can_have_its_turn() {
     all[0].record.turn = Turn::Restarting;
     let fleet = turns::Fleet::new(&all, &cells, 1);
     assert!(all[1..].iter().all(|host| fleet.next(host) == Next::Waits("host c0-1 to return to service".into())));
+}
+
+#[test]
+fn removed_host_does_not_come_back_with_an_older_directory() {
+    let [mut older, mut newer] = [2, 2].map(Fleet::with_hosts);
+    newer.host(HostCommand::RemoveHost { name: name(2) }).expect("unused");
+    let restrictions = read::restrictions(&newer.store, None).expect("readable");
+
+    older.ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
+
+    assert_eq!(read::hosts::hosts(&older.store).expect("readable").len(), 1);
+    assert!(read::is_revoked(&older.store, &record(2).token_digest).expect("readable"));
 }

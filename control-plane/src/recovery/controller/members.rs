@@ -28,16 +28,21 @@ pub struct TellCells {
     notes: Arc<Notes>,
     /// Replaced together with the notes, so that a late confirmation of earlier notes does not count.
     have_notes: Told,
+    is_on_hold: bool,
 }
 
 impl TellCells {
     pub fn new(cx: Context) -> Self {
-        Self { cx, have_joined: Told::default(), notes: Arc::default(), have_notes: Told::default() }
+        Self { cx, have_joined: Told::default(), notes: Arc::default(), have_notes: Told::default(), is_on_hold: false }
     }
 
     async fn send(self: Arc<Self>, cell: (CellId, Timestamp), fleet: FleetId, now: Timestamp, retry_pause: Duration) {
         let fleet = (!self.have_joined.lock().contains(&cell)).then_some(fleet);
-        let (has_joined, answer) = tell(&self.cx.cells, &cell.0, fleet, &self.notes.text(now)).await;
+        let (has_joined, answer) = if self.is_on_hold {
+            (false, self.send_restrictions(&cell.0).await)
+        } else {
+            tell(&self.cx.cells, &cell.0, fleet, &self.notes.text(now)).await
+        };
         self.have_joined.lock().extend(has_joined.then(|| cell.clone()));
         match answer {
             Ok(()) => {}
@@ -52,15 +57,28 @@ impl TellCells {
         }
         self.have_notes.lock().insert(cell);
     }
+
+    async fn send_restrictions(&self, cell: &CellId) -> Result<(), CellError> {
+        let stored = self.cx.cells.held_configuration(cell).await?.notes;
+        match self.notes.add_restrictions_to(stored.as_deref()) {
+            Ok(text) if stored.as_ref() != Some(&text) => self.cx.cells.put_notes(cell, &text).await?,
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"),
+        }
+        Ok(())
+    }
 }
 
 impl PerCell for TellCells {
     const NAME: &'static str = "recovery notes";
+    const RUNS_ON_HOLD: bool = true;
 
     fn round(&mut self) -> Result<Round, DirectoryError> {
         let (cells, view) = (self.cx.directory.local_cells()?, self.cx.directory.local_view());
         let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
-        let notes = Notes::of(&view, &cells, &self.notes)?;
+        self.is_on_hold = read::is_on_hold(&view)?;
+        let notes =
+            if self.is_on_hold { Notes::of_restrictions(&view)? } else { Notes::of(&view, &cells, &self.notes)? };
         if notes != *self.notes {
             (self.notes, self.have_notes) = (Arc::new(notes), Told::default());
         }

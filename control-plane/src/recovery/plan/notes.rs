@@ -104,6 +104,18 @@ impl Notes {
         })
     }
 
+    /// The only part that a directory on hold may send, because the cells can have a newer configuration.
+    pub fn of_restrictions(view: &dyn Reader) -> Result<Self, StoreError> {
+        Ok(Self { restrictions: read::restrictions(view, None)?, ..Self::default() })
+    }
+
+    /// Adds the restrictions of these notes to the text that a cell has stored.
+    pub fn add_restrictions_to(&self, stored: Option<&str>) -> serde_json::Result<String> {
+        let mut notes: Self = stored.map(serde_json::from_str).transpose()?.unwrap_or_default();
+        notes.restrictions = notes.restrictions.merge(&self.restrictions);
+        Ok(notes.text(notes.at))
+    }
+
     fn has_partial_backup_list(&self) -> bool {
         !self.lists_all_backed_up && !self.backed_up.is_empty()
     }

@@ -66,6 +66,9 @@ impl Purger {
     async fn is_locked(&self, account: AccountId) -> Result<bool, CellError> {
         let record = read::account(&self.directory.local_view(), account).map_err(DirectoryError::from)?;
         let Some(record) = record else { return Ok(false) };
+
+        // If the directory went back in time unnoticed, only the cell knows that the account was undeleted.
+        accounts::plan::restrictions::synchronize(&self.directory, &self.cells, account, &record.cell).await?;
         Ok(self.cells.all_locks(&record.cell, account).await? != AccountLocks::default())
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{CopyState, DECISION_NEEDED, Phase},
+        record::moves::{CopyState, DECISION_NEEDED, Phase, Purpose},
         rules::cell,
     },
     http::error,
@@ -35,6 +35,10 @@ use positions::{compare, dismissal};
 pub async fn check(cx: &Context, copy: &Link, home: &Link) -> Result<(), Failure> {
     let Link { account, cell, .. } = copy;
     let started_at = cx.env.clock.wall();
+    let running = read::moves::running(&cx.directory.view().await.map_err(transient)?, *account).map_err(transient)?;
+    if running.is_some_and(|running| running.purpose == Purpose::Failover) {
+        return Err(transient("waiting for the account's failover, which may not have recorded its loss yet"));
+    }
     let Some(suspicion) = suspect(cx, copy, home).await? else { return Ok(()) };
 
     let why = format!(

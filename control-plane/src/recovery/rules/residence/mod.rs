@@ -140,7 +140,8 @@ impl Planner<'_> {
         let is_restored = matches!(known.state, AccountState::Purging | AccountState::Deleting)
             && traces.holders.values().any(|epoch| epoch.0 > known.epoch.0 + EPOCHS_SKIPPED / 2);
         // Failed moves raise the directory's epoch, which can thereby overtake a deletion that it has missed.
-        let is_last_trace = self.silent.is_empty() && deleted_at.is_some() && deleted_at >= traces.newest_epoch();
+        let has_all_copies = self.silent.is_empty() && self.reports.values().all(|report| report.copies.is_some());
+        let is_last_trace = has_all_copies && deleted_at.is_some() && deleted_at >= traces.newest_epoch();
         let is_deleted = is_heard && !is_served && (deleted_at == Some(known.epoch) || is_last_trace);
         if is_restored || deleted_at > Some(known.epoch) || is_deleted {
             let running = known.operation.filter(|_| known.state == AccountState::Purging);
@@ -303,7 +304,11 @@ impl Planner<'_> {
             return Ok(());
         }
         let copy = if held.kind == CopyKind::Standby {
-            CopyRecord::of_standby(began, if held.is_complete { Phase::Following } else { Phase::Copying }, None)
+            // Such a standby may have writes that the account lacks, and must not look healthy until it is compared.
+            let other = held.follows.as_ref().filter(|source| home.is_some_and(|(known, _)| known.cell != **source));
+            let trouble = other.map(|source| format!("the standby has been following cell {source}"));
+            let phase = if held.is_complete { Phase::Following } else { Phase::Copying };
+            CopyRecord { trouble, ..CopyRecord::of_standby(began, phase, None) }
         } else {
             let has_just_left =
                 held.follows.is_none() && home.is_some_and(|(account, _)| account.epoch.0 == began.0 + 1);

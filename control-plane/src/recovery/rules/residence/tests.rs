@@ -202,3 +202,15 @@ fn a_creation_that_has_succeeded_since_is_not_undone_and_a_forgotten_fence_is_fo
     let state = read::account(&fleet.store, account(1)).expect("readable").map(|known| known.state);
     assert_eq!((state, plan.fenced), (Some(AccountState::Active), vec![(cell("c1"), account(1), Epoch(1))]));
 }
+
+#[test]
+fn standby_that_follows_another_cell_is_not_recorded_as_healthy() {
+    for (source, has_trouble) in [("c1", false), ("c2", true)] {
+        let mut fleet = recovering().with_account(1);
+        let standby = report(None, copy(CopyKind::Standby, 1, Some(source)));
+
+        settle(&mut fleet, &reports([("c1", report(Some(1), None)), ("c3", standby)]));
+
+        assert_eq!(record(&fleet, "c3").trouble.is_some(), has_trouble, "it follows {source}");
+    }
+}

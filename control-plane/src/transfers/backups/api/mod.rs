@@ -82,6 +82,9 @@ async fn take_over(State(cx): State<Context>) -> Reply<Backups> {
     let mut archive = archive(&cx).await?;
     let fleet = target::fleet(&cx.directory.view().await?)?;
     audit(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
+    for account in archive.accounts().await? {
+        Box::pin(target::undo_rehearsed_lifts(&cx, &mut archive, account)).await?;
+    }
     archive.take_over(fleet).await?;
     show(State(cx)).await
 }

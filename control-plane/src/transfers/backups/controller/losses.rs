@@ -38,6 +38,8 @@ pub struct ImportRestrictions {
     stage: Stage,
     /// Whether all accounts in the target have yet to be queued.
     needs_listing: bool,
+    /// The target that was last listed. A new one may have the backups of another fleet's accounts.
+    target: Option<String>,
 }
 
 /// The progress of the directory's recovery.
@@ -70,6 +72,7 @@ impl ImportRestrictions {
             failed: BTreeSet::new(),
             stage: Stage::Complete,
             needs_listing: false,
+            target: None,
         }
     }
 
@@ -95,11 +98,28 @@ impl ImportRestrictions {
         })
     }
 
+    async fn queue_foreign_accounts(&mut self) -> Result<(), BackupError> {
+        let Some(archive) = open_target(&self.cx).await? else { return Ok(()) };
+        for account in archive.accounts().await? {
+            let view = self.cx.directory.local_view();
+            if read::account(&view, account)?.is_none() && read::tombstones::purged(&view, account)?.is_none() {
+                self.pending.push_back(account);
+            }
+        }
+        Ok(())
+    }
+
     async fn import_next(&mut self) -> Result<Duration, BackupError> {
         self.find_new_losses()?;
         let stage = Stage::of(&self.cx.directory.local_view())?;
         self.needs_listing |= stage != self.stage && stage != Stage::Complete;
         self.stage = stage;
+
+        let target = read::backups::plan(&self.cx.directory.local_view())?.target.map(|target| target.to);
+        if !self.needs_listing && self.pending.is_empty() && target != self.target {
+            self.queue_foreign_accounts().boxed().await?;
+            self.target = target;
+        }
         if self.needs_listing {
             self.failed.clear();
             let archive = open_target(&self.cx).boxed().await?;

@@ -31,7 +31,8 @@ pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";
 pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
     cx.relies_on_directory().await?;
     let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
-    let (archive, known) = (archive(cx).await?, check(cx, id, &what).await?);
+    let mut archive = archive(cx).await?;
+    let known = check(cx, id, &what).await?;
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(cx, id).await?;
     let events = history::events(&cx.directory.view().await?, id)?;
@@ -68,7 +69,10 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
             let saved = archive.restrictions(id, skip_damaged).await?;
             let regions = match &known {
                 Some(known) => known.regions.clone(),
-                None => restrictions::import(&cx.directory, id, None, &saved).await?.regions(last.regions),
+                None => {
+                    Box::pin(target::undo_rehearsed_lifts(cx, &mut archive, id)).await?;
+                    restrictions::import(&cx.directory, id, None, &saved).await?.regions(last.regions)
+                }
             };
             let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());

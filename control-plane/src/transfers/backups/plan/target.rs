@@ -135,3 +135,33 @@ pub async fn import_restrictions(
     restrictions::import(&cx.directory, account, None, &stored).await?;
     Ok(stored)
 }
+
+/// Imposes the restrictions in another fleet's target again that were lifted here during a rehearsal. A restore was a
+/// rehearsal if the account has since been removed here, or backed up there.
+pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: AccountId) -> Result<(), BackupError> {
+    let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let lifted = known.filter(|subject, entry| entry.is_lifted && !subject.is_loss() && *subject != Subject::Deletion);
+    if lifted.is_empty() {
+        return Ok(());
+    }
+
+    let stored = archive.restrictions(account, true).await?;
+    let subjects: Vec<_> = stored.imposed().filter(|subject| lifted.get(subject).is_some()).cloned().collect();
+    if subjects.is_empty() {
+        return Ok(());
+    }
+    match claim(cx, archive).await {
+        Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {}
+        owned => return owned,
+    }
+
+    let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
+    let is_rehearsal = match archive.last_backup(account).await {
+        Err(BackupError::Damaged { .. }) => true,
+        last => last?.map(|(point, _)| point.at) > restored_at,
+    };
+    if is_rehearsal {
+        restrictions::impose(&cx.directory, account, subjects, cx.env.clock.wall()).await?;
+    }
+    Ok(())
+}

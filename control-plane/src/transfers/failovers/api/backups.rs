@@ -48,6 +48,7 @@ pub(super) async fn compare(
     };
 
     let stored = tokio::time::timeout(CELL_CALL_DEADLINE, Box::pin(last_backup(cx, target, account))).await;
+    let is_readable = matches!(stored, Ok(Ok(Some(_))));
     let (last, finding) = match (stored, recorded) {
         (Ok(Ok(Some((last, summary)))), _) if is_newer(&summary) => (last, "is newer"),
         (Ok(Ok(Some(_))), _) => return Ok(None),
@@ -67,6 +68,10 @@ pub(super) async fn compare(
             "{warning}; see `bulkhead backup restore {account} --at {at} --bucket NAME --into OTHER`"
         )));
     }
+    if !is_readable {
+        return Err(super::copies::refused(account, format!("{warning}. To fail over anyway, add --force")));
+    }
+
     let discard = match standby {
         Some(_) => format!("standby remove {account} {to}"),
         None => format!("moves release {account} --force"),

@@ -61,6 +61,9 @@ async fn fail_over(
         }
         return moves::api::show(State(cx), Id(id)).await;
     }
+    if !wanted.force {
+        Box::pin(other_copies::check_recorded(&cx, id, &home)).await?;
+    }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
     // If the account's cell has just returned, the failover need not leave any writes behind.

@@ -8,7 +8,8 @@ use crate::{
     transfers::moves::{self, plan::position},
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_moves::{Link, Step};
+use bulkhead_moves::{Link, Presence, Step};
+use futures::future::join_all;
 
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -52,4 +53,22 @@ pub(super) async fn compare(cx: &Context, account: AccountId, chosen: &CellId) -
         }
     }
     Ok(comparison)
+}
+
+/// Refuses if a cell that the recovery of the directory has yet to compare has data of the account.
+pub(super) async fn check_recorded(cx: &Context, account: AccountId, home: &CellId) -> Result<(), Failure> {
+    let unheard = read::hold(&cx.directory.local_view())?.map(|hold| hold.unheard).unwrap_or_default();
+    let others: Vec<_> = unheard.iter().filter(|cell| *cell != home).collect();
+    let ask = |cell| tokio::time::timeout(RECHECK_TIMEOUT, moves::plan::status(cx, cell, account));
+    let answers = join_all(others.iter().copied().map(ask)).await;
+
+    for (cell, answer) in others.into_iter().zip(answers) {
+        if let Ok(Ok(status)) = answer
+            && !matches!(status.presence, Presence::Absent { .. })
+        {
+            let why = format!("the recovery has yet to compare its copy in cell {cell}; try again in a moment");
+            return Err(super::copies::refused(account, why));
+        }
+    }
+    Ok(())
 }

@@ -35,7 +35,13 @@ pub async fn release(
              failover {account}` to serve the account from the copy, or use --force to delete the copy"
         )));
     }
-    for (cell, _) in copies {
+    for (cell, copy) in copies {
+        if force && !is_last && !copy.needs_decision() && lost_changes::may_be_ahead(cx, account, cell).await? {
+            return Err(Failure::conflict(format!(
+                "the copy in cell {cell} may have writes that account {account} has lost; release it without --force, \
+                 so that it is compared first"
+            )));
+        }
         if is_last && cx.cells.addresses(cell)?.is_some() {
             locks::check(cx, cell, account).await?;
         }

@@ -12,7 +12,7 @@ use crate::{
         extract::{Body, Id},
     },
     limits::standbys::ABANDONED_MAX,
-    transfers::standbys::plan::LastFailover,
+    transfers::standbys::plan::{CANNOT_BE_COPIED, LastFailover},
 };
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -76,8 +76,9 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     let home = home(&cx, account).await?;
     let (account, mut versions) = (home.account, Vec::new());
     let deposed = awaited(&cx.directory.view().await?, account)?;
-    // Without a reason, the versions are still being copied.
-    let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(|one| one.why.is_some()) else {
+    // With any other reason, some versions can still be copied.
+    let has_failed = |one: &AwaitedCell| one.why.as_ref().is_some_and(|why| why.contains(CANNOT_BE_COPIED));
+    let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(has_failed) else {
         return Err(Failure::conflict(format!(
             "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}"
         )));

@@ -30,7 +30,10 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
     match command {
         StandbyCommand::SetRegions { account: id, regions } => {
             let account = set.require_account(id)?;
-            set.put_account(id, &Account { regions, ..account })?;
+            // The version shows whether the directory is behind the account's cell.
+            let settings_version =
+                account.settings_version + u64::from(set.format >= V13 && regions != account.regions);
+            set.put_account(id, &Account { regions, settings_version, ..account })?;
         }
         StandbyCommand::AddStandby { account, cell, seen, holds } => {
             let is_full = super::read::count(set.view)? >= STANDBYS_MAX_V11;

@@ -22,7 +22,7 @@ use crate::{
         moves::controller::{discards, jobs},
         standbys::{
             command::StandbyCommand,
-            plan::LastFailover,
+            plan::{CANNOT_BE_COPIED, LastFailover},
             task::{CopyUnsent, UnsentReport},
         },
     },
@@ -178,7 +178,7 @@ pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure
     let why = match copy_all(cx, pass).await {
         Ok(None) => return Ok(()),
         Ok(Some((count, first))) => {
-            format!("{} cannot be copied; the first is {first}", text::count(count, "unsent write"))
+            format!("{} {CANNOT_BE_COPIED}; the first is {first}", text::count(count, "unsent write"))
         }
         Err(Failure::Permanent(why)) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {why}")

@@ -116,12 +116,11 @@ async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) ->
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
-    import_fleet_restrictions(cx, cell).await?;
+    let mut result = import_fleet_restrictions(cx, cell).await;
 
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
 
-    let mut result = Ok(());
     for copy in cx.cells.held_copies(cell).await? {
         if copy.is_complete && copy.kind != CopyKind::Fenced {
             let account = copy.account.account;
