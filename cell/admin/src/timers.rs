@@ -83,6 +83,7 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
         timers.paused_deliveries.push(describe(item) + warning);
     }
     timers.withdrawn_access = withdrawn.iter().map(|withdrawn| describe(&withdrawn.item)).collect();
+    timers.newer_backups = of_kind(ItemKind::NewerBackup);
     timers.paused_key_deletions = of_kind(ItemKind::KeyDeletion);
     timers.paused_object_access = paused.iter().filter(|item| item.is_object_access()).map(describe).collect();
     timers.outdated_protection = of_kind(ItemKind::ObjectProtection);
@@ -106,6 +107,7 @@ fn describe(item: &Item) -> String {
         ItemKind::LateRevocation if name == restrictions::CHAINED_SESSIONS => {
             return "sessions and share links (those that may stem from the withdrawn access have ended)".into();
         }
+        ItemKind::NewerBackup => "backup of",
         ItemKind::Alias => "KMS",
         ItemKind::AccessKey | ItemKind::LateRevocation => "access key",
         ItemKind::ObjectAcls => "ACLs of the objects in bucket",

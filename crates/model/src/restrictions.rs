@@ -93,6 +93,9 @@ pub enum Subject {
         scope: String,
         what: String,
     },
+    /// The backup of this time may have changes that the account has lost, so no backup expires. An operator's
+    /// confirmation lifts the entry.
+    NewerBackup(Timestamp),
 }
 
 impl Subject {
@@ -116,7 +119,7 @@ impl Subject {
             Self::Suspension | Self::Deletion | Self::Region(_) | Self::Forgotten | Self::Hint { .. } => None,
             Self::Session(_) | Self::Links(_) | Self::OperatorSession(_) | Self::Operator(_) => None,
             // Only recoveries add these.
-            Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } => None,
+            Self::ExpelledNode { .. } | Self::LostReplicas(_) | Self::LostChanges { .. } | Self::NewerBackup(_) => None,
             Self::MisusedToken(_) | Self::ObjectProtection { .. } => Some(ENTRY_BYTES),
             Self::ObjectAcls { .. } | Self::ObjectTags { .. } => Some(ENTRY_BYTES),
             // Only operators change root keys.
@@ -183,7 +186,8 @@ impl Restrictions {
 
     /// The time of the latest restriction.
     pub fn latest(&self) -> Timestamp {
-        let revocations = self.entries().filter(|(subject, _)| !subject.is_loss());
+        let revocations =
+            self.entries().filter(|(subject, _)| !subject.is_loss() && !matches!(subject, Subject::NewerBackup(_)));
         revocations.map(|(_, entry)| entry.imposed).max().unwrap_or_default()
     }
 

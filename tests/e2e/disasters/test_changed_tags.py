@@ -41,3 +41,35 @@ def test_new_tag_of_a_queue_only_withdraws_access(fleet, account):
     lose(fleet, account, lambda: sqs.tag_queue(QueueUrl=url, Tags={"env": "dev"}))
 
     assert [name for name, user in users.items() if outcome(user.receive_message, QueueUrl=url) == OK] == ["unaffected"]
+
+
+def test_tag_that_was_removed_and_set_again_keeps_denying_after_a_second_recovery(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app", policy(allow(), deny_if("s3:*", {"StringEquals": {"aws:PrincipalTag/kind": "guest"}})))
+    iam.tag_user(UserName="app", Tags=tags(kind="guest"))
+    lose(fleet, account, account.s3.list_buckets)
+    fleet.run("cell", "stamp", "--name", "c2", "--blueprint", "dev")
+
+    def set_again():
+        iam.untag_user(UserName="app", TagKeys=["kind"])
+        iam.tag_user(UserName="app", Tags=tags(kind="guest"))
+
+    lose(fleet, account, set_again, "restore")
+
+    assert outcome(user.s3.list_buckets) == DENIED
+
+
+def test_queue_that_was_created_again_without_a_tag_stays_closed(fleet, account):
+    sqs = account.client("sqs")
+    urls = {name: sqs.create_queue(QueueName=name, tags={"share": "yes"})["QueueUrl"] for name in ("closed", "open")}
+    user = create_user(account, "app", policy(allow(Condition={"StringEquals": {"aws:ResourceTag/share": "yes"}})))
+
+    def recreate():
+        for url in urls.values():
+            sqs.delete_queue(QueueUrl=url)
+        sqs.create_queue(QueueName="closed")
+        sqs.create_queue(QueueName="open", tags={"share": "yes"})
+
+    lose(fleet, account, recreate)
+
+    assert [outcome(user.client("sqs").receive_message, QueueUrl=url) == OK for url in urls.values()] == [False, True]

@@ -56,3 +56,17 @@ def test_session_that_a_deleted_key_obtained_in_the_other_cell_ends(fleet):
     wait("the other session", proper.list_buckets)
     assert outcome(undue.list_buckets) != OK
     assert "sessions and share links" in fleet.run("account", "timers", account.id).output
+
+
+def test_tagging_a_queue_does_not_withdraw_its_unsent_policy(fleet, account):
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    user = create_user(account, "app")
+    grant = policy(allow("sqs:*", Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"}))
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": grant}))
+    sqs.tag_queue(QueueUrl=url, Tags={"cost": "1"})
+
+    force_failback(fleet, account)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == OK

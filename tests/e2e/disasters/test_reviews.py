@@ -1,7 +1,7 @@
 """Resources change again before an operator has reviewed the access that they lost."""
 
 import pytest
-from support.disasters import fetch_restrictions, lose, rewind_target
+from support.disasters import back_up, fetch_restrictions, health, lose, rewind_target
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, wait
 from support.identities import create_user
@@ -74,3 +74,47 @@ def test_rewind_does_not_undo_a_late_revocation_from_an_edited_statement(fleet, 
     fleet.run("account", "rewind", account.id, "--at", before, "--yes")
 
     assert [outcome(user.s3.list_buckets), outcome(user.client("sqs").list_queues)] == [DENIED, OK]
+
+
+def test_backup_with_lost_writes_is_listed_until_it_is_confirmed(fleet, account):
+    account.bucket("data")
+    fleet.standby(account)
+
+    def write_and_back_up():
+        account.fill("data", 1)
+        back_up(fleet, account)
+
+    def listed():
+        return fleet.json("account", "timers", account.id)[0].get("newer_backups")
+
+    fail_over_without(fleet, account, write_and_back_up)
+    back_up(fleet, account)
+
+    wait("the backup to be listed", listed)
+    wait("the warning", lambda: f"account timers {account.id}" in health(fleet))
+    fleet.run("account", "timers", account.id, "--confirm", "--yes")
+    back_up(fleet, account)
+    assert not listed()
+
+
+def test_enabling_a_key_cancels_only_a_known_disabling(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app", policy(allow()))
+    fleet.standby(account)
+
+    def set_status(status):
+        iam.update_access_key(UserName="app", AccessKeyId=user.key["access_key_id"], Status=status)
+
+    def status():
+        return iam.list_access_keys(UserName="app")["AccessKeyMetadata"][0]["Status"]
+
+    fail_over_unnoticed(fleet, account, lambda: set_status("Inactive"))
+    set_status("Inactive")
+    set_status("Active")
+
+    bring_back_first_cell(fleet)
+
+    assert status() == "Inactive"
+    set_status("Active")
+    fetch_restrictions(fleet, account)
+    assert status() == "Active"

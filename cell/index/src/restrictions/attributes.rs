@@ -99,3 +99,8 @@ pub fn key_of(attribute: &str) -> String {
 pub fn is_tested(key: &str, policy: &str) -> bool {
     policy.contains(key.trim_start_matches("principal")) || key == "aws:username" && policy.contains("\"iam:")
 }
+
+pub fn is_tag(subject: &Subject) -> bool {
+    let (Subject::Grant { what, .. } | Subject::Denial { what, .. }) = subject else { return false };
+    ["Tag/", "PrincipalTag/", "tag "].iter().any(|prefix| what.starts_with(prefix))
+}

@@ -119,6 +119,8 @@ pub enum ItemKind {
     ObjectLocks,
     /// The account's record has dropped entries, so any policy may lack a `Deny` statement. This kind is only reported.
     ForgottenDenials,
+    /// Reports a `Subject::NewerBackup`. The name is its time.
+    NewerBackup,
 }
 
 impl Item {

@@ -9,10 +9,16 @@ use super::{
     texts::REFERENCE,
     withdrawals::ANY_STATEMENT,
 };
-use bulkhead_model::{Epoch, restrictions::Subject};
+use bulkhead_model::{
+    Epoch, Timestamp,
+    restrictions::{Restrictions, Subject},
+};
+use std::collections::BTreeSet;
 
 /// The end of the scope of a role's trust policy.
 pub const TRUST: &str = " trust";
+/// Precedes the id in the scope of a disabled key's own markers.
+const DISABLED_KEY: &str = "disabled ";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Revocation {
@@ -39,7 +45,7 @@ impl Revocation {
         is_permission.then(|| scope.strip_suffix(TRUST).map_or((Self::Other, &scope[..]), |role| (Self::Trust, role)))
     }
 
-    pub fn marker(self, epoch: Epoch) -> Subject {
+    fn marker(self, epoch: Epoch) -> Subject {
         Subject::Denial { scope: self.scope().into(), what: epoch.0.to_string() }
     }
 
@@ -55,4 +61,32 @@ impl Revocation {
             Self::Other => "revoked permissions",
         }
     }
+}
+
+/// Records the markers for the subjects that a command imposes (true) or lifts.
+pub fn mark(record: &mut Restrictions, changes: &[(Subject, bool)], epoch: Epoch, now: Timestamp) {
+    let imposed = changes.iter().filter(|(_, is_imposed)| *is_imposed);
+    let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
+    kinds.into_iter().for_each(|kind| record.impose(kind.marker(epoch), now));
+
+    for (subject, is_imposed) in changes {
+        let Subject::DisabledKey(key) = subject else { continue };
+        if *is_imposed {
+            record.impose(Subject::Denial { scope: format!("{DISABLED_KEY}{key}"), what: epoch.0.to_string() }, now);
+        } else {
+            let known: Vec<_> =
+                record.imposed().filter(|one| marked_key(one).as_ref() == Some(subject)).cloned().collect();
+            known.into_iter().for_each(|marker| record.lift(marker));
+        }
+    }
+}
+
+/// The keys that one cell has disabled, and another has enabled without knowing that.
+pub fn enabled_unknowingly(all: &Restrictions) -> Vec<Subject> {
+    all.imposed().filter_map(marked_key).filter(|key| all.is_imposed(key) == Some(false)).collect()
+}
+
+fn marked_key(marker: &Subject) -> Option<Subject> {
+    let Subject::Denial { scope, .. } = marker else { return None };
+    scope.strip_prefix(DISABLED_KEY)?.parse().ok().map(Subject::DisabledKey)
 }

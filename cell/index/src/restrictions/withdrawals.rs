@@ -1,8 +1,9 @@
 //! Works out which access a change withdraws, and which older grants that affects.
 
 use super::{
+    attributes::OF_RESOURCE,
     inherited::Source,
-    statements::{allows_part_of, canonical, differences, includes, intersection, parse},
+    statements::{ANY, allows_part_of, canonical, differences, includes, intersection, parse},
 };
 use bulkhead_model::{
     Timestamp,
@@ -92,6 +93,18 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
         record.lift(nothing);
         record.impose(part, now);
     }
+
+    // A grant that is not a statement is exempt from earlier withdrawals of all grants of its kind.
+    let mut exemptions = Vec::new();
+    for subject in record.imposed() {
+        if let Subject::Grant { scope, what: wildcard } = subject
+            && let Some(added) = added.get(scope).filter(|_| wildcard.starts_with(ANY) && !scope.ends_with(OF_RESOURCE))
+        {
+            let covered = added.iter().filter(|(_, grant)| includes(&parse(wildcard), grant));
+            exemptions.extend(covered.map(|(what, _)| remainder(scope, wildcard, what)));
+        }
+    }
+    exemptions.into_iter().for_each(|part| record.impose(part, now));
 }
 
 /// Whether a statement is withdrawn, and none of its remainders is. Otherwise the record would grow quadratically.

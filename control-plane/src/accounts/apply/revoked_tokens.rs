@@ -66,9 +66,12 @@ pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictio
         }
     }
 
+    let misuse = if revoked.is_empty() { Misuse::default() } else { find_misuse(set.view, &mut revoked)? };
+
     // An admin token that was valid again may have been used to create others.
     for (name, token) in tokens {
-        if revoked.contains_key(&name) || admin_revocations.iter().any(|at| *at < token.created) {
+        let is_revoked = revoked.contains_key(&name) || merged.get(&Subject::Token(token.digest)).is_some();
+        if is_revoked || admin_revocations.iter().any(|at| *at < token.created) {
             set.delete_token(&name)?;
         }
     }
@@ -89,11 +92,11 @@ pub fn revoke(set: &mut ChangeSet<'_>, known: &Restrictions, merged: &Restrictio
         }
     }
 
-    if revoked.is_empty() { Ok(Misuse::default()) } else { find_misuse(set.view, revoked) }
+    Ok(misuse)
 }
 
 /// If this directory may have accepted a caller despite a revocation, and has no record of that caller, returns the
-/// caller's name and whether it may be an admin.
+/// caller's name and whether it is known to be an admin.
 fn caller_without_record(
     view: &dyn Reader,
     known: &Restrictions,
@@ -106,13 +109,13 @@ fn caller_without_record(
                 known.get(&Subject::Token(marker.digest.clone())).is_some_and(|own| own.imposed > marker.at)
             })
             .map(|marker| (marker.name, marker.is_admin)),
-        Subject::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), true)),
+        Subject::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
         _ => None,
     })
 }
 
-/// `revoked` has the time of each token's revocation.
-fn find_misuse(view: &dyn Reader, mut revoked: BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
+/// `revoked` has the time of each token's revocation. Adds the tokens that those have created.
+fn find_misuse(view: &dyn Reader, revoked: &mut BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
     let mut misuse = Misuse::default();
     let changes = read::audit(view, 0, usize::MAX)?;
     // The entries that show a token's changes may have been trimmed.
@@ -121,9 +124,14 @@ fn find_misuse(view: &dyn Reader, mut revoked: BTreeMap<String, Timestamp>) -> R
     }
 
     for (_, change) in changes {
-        let Some(&revoked_at) = revoked.get(&change.who).filter(|at| **at < change.at) else { continue };
+        let created = change.target.strip_prefix("token ").filter(|_| change.after.is_some());
+        let Some(&revoked_at) = revoked.get(&change.who).filter(|at| **at < change.at) else {
+            // Somebody else has given the name to a new token.
+            revoked.retain(|name, at| created != Some(name) || change.at <= *at);
+            continue;
+        };
 
-        if let Some(name) = change.target.strip_prefix("token ").filter(|_| change.after.is_some()) {
+        if let Some(name) = created {
             revoked.insert(name.to_owned(), revoked_at);
         }
         let withdrawal = account_withdrawals(&change)

@@ -67,7 +67,8 @@ pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) ->
         return Ok(Found { parcel: None, is_last: true, must_advance: false });
     };
     let time = keys::meta::cell().get(view)?.unwrap_or_default().time;
-    let (since, times) = (window.earliest(time), keys::undo::times(account));
+    let since = undo::kept_window(view, account)?.unwrap_or(window).earliest(time);
+    let times = keys::undo::times(account);
     let mut after = from.as_ref().map(|from| from.after.clone()).unwrap_or_default();
     let mut cursor = view.cursor(keys::replays::FAMILY);
     // No available rewind needs the records up to `since`.

@@ -11,13 +11,13 @@ mod webhooks;
 use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
 use crate::{
     command::Done,
-    copy, format,
+    copy, date, format,
     identity::UserKey,
     keys,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        requests, texts, withdrawals,
+        requests, revocations, texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -130,7 +130,13 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         other.impose(subject, draft.time());
         draft.put(keys::restrictions::unreported(account), &());
     }
-    store(draft, account, &own, &own.merge(&other));
+    let mut merged = own.merge(&other);
+    for key in revocations::enabled_unknowingly(&merged) {
+        merged.impose(key.clone(), draft.time());
+        other.impose(key, merged.latest());
+        draft.put(keys::restrictions::unreported(account), &());
+    }
+    store(draft, account, &own, &merged);
 
     let mut new = other.unknown_to(&own).filter(|subject, entry| match subject {
         Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
@@ -140,6 +146,12 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     });
     restrict_credentials(draft, account, &new)?;
     protections::restrict(draft, account, &new)?;
+    for subject in new.imposed() {
+        if let Subject::NewerBackup(at) = subject {
+            let item = Item::new(ItemKind::NewerBackup, date::document_date(*at));
+            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
+        }
+    }
     // An operator may have confirmed a deletion before its cancellation arrived.
     if new.entries().any(|(subject, entry)| entry.is_lifted && grants::is_key_deletion(subject)) {
         timers::pause_key_deletions(draft, account)?;
@@ -352,6 +364,10 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
     }
 
     let all = restrictions::of(draft.view(), account)?;
+    for backup in all.imposed().filter(|subject| matches!(subject, Subject::NewerBackup(_)) && bucket.is_none()) {
+        update(draft, account, |record| record.lift(backup.clone()))?;
+    }
+
     let mut revoked_sessions = Filter::new(&texts::expand(&all, &all).filter(|subject, _| {
         matches!(subject, Subject::Denial { what, .. } if what.contains("DateLessThan") && what.to_ascii_lowercase().contains("aws:tokenissuetime"))
     }));

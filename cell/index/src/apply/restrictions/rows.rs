@@ -71,7 +71,10 @@ impl ItemRow {
             let key = [accounts::of_kind(*tag, account), item.name.clone()].concat();
             return Ok(Some(Self { account, item, family: accounts::FAMILY, key }));
         }
-        if matches!(item.kind, ItemKind::KeyDeletion | ItemKind::LateRevocation | ItemKind::ForgottenDenials) {
+        if matches!(
+            item.kind,
+            ItemKind::KeyDeletion | ItemKind::LateRevocation | ItemKind::ForgottenDenials | ItemKind::NewerBackup
+        ) {
             return Ok(None);
         }
         if item.kind == ItemKind::AccessKey {

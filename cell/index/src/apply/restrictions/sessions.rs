@@ -81,11 +81,15 @@ fn missing_since(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> R
 /// earlier recovery. The sessions of that time are valid in every cell.
 pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions) -> Restrictions {
     let new = known.unknown_to(own);
-    let last_own_loss = gaps(own).last().map(|gap| *gap.end());
-    let mut missed = new.clone().filter(|subject, entry| !subject.is_loss() && Some(entry.imposed) <= last_own_loss);
 
-    // The last gap is that of this activation. During the others, this copy may have had unsent revocations.
-    for gap in gaps(&new).into_iter().rev().skip(1) {
+    // The last gap is that of this activation.
+    let mut unseen = gaps(&new);
+    unseen.pop();
+    let last_recovery = gaps(own).iter().chain(&unseen).map(|gap| *gap.end()).max();
+    let mut missed = new.filter(|subject, entry| !subject.is_loss() && Some(entry.imposed) <= last_recovery);
+
+    // This copy may itself have had unsent revocations.
+    for gap in unseen {
         let unsent = own.entries().filter(|(_, entry)| entry.imposed >= *gap.start());
         let markers = unsent.filter(|(subject, _)| is_marker(subject));
         let entry = Entry { imposed: *gap.start(), is_lifted: false };

@@ -22,8 +22,7 @@ use crate::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
         grants::{self, DENY_ALL, Filter},
-        revocations::Revocation,
-        texts, withdrawals,
+        revocations, texts, withdrawals,
     },
     undo::UndoCommand,
 };
@@ -111,14 +110,12 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         changes.entry(account).or_default().extend(changed);
     }
     let now = draft.time();
-    for (account, mut changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty())
-    {
-        if let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? {
-            let imposed = changes.iter().filter(|(_, is_imposed)| *is_imposed);
-            let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
-            changes.extend(kinds.into_iter().map(|kind| (kind.marker(epoch), true)));
-        }
-        update(draft, account, |record| withdrawals::record(record, &changes, now))?;
+    for (account, changes) in changes.into_iter().filter(|(account, all)| !account.is_reserved() && !all.is_empty()) {
+        let epoch = restrictions::recording_epoch(draft.view(), account)?;
+        update(draft, account, |record| {
+            withdrawals::record(record, &changes, now);
+            epoch.into_iter().for_each(|epoch| revocations::mark(record, &changes, epoch, now));
+        })?;
     }
     mark_unreported(draft)
 }
@@ -305,7 +302,7 @@ fn changed_grants<'r>(
         }
     }
     if source == Source::Request
-        && (is_repeated || before.seen != after.seen)
+        && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag))
         && restrictions::lacks_changes(draft.view(), owner)?
     {
         assume_widest_access(&mut before, &after);
@@ -411,9 +408,10 @@ fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Ch
     for (account, new) in created {
         for subject in restrictions::of(draft.view(), account)?.imposed() {
             if let Subject::Grant { scope, what } = subject
-                && scope.strip_prefix(DELETED) == Some(&new)
+                && let Some(scope) = scope.strip_prefix(DELETED)
+                && scope.trim_end_matches(OF_RESOURCE) == new
             {
-                let grant = Subject::Grant { scope: new.clone(), what: what.clone() };
+                let grant = Subject::Grant { scope: scope.into(), what: what.clone() };
                 let mut defaults = Filter::default();
                 if let Some(name) = new.strip_prefix("bucket ").filter(|_| what == OWN_SETTINGS) {
                     defaults.apply(draft, account, &Item::new(ItemKind::BucketAccess, name), None)?;

@@ -20,6 +20,8 @@ use std::collections::BTreeSet;
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
+/// The same for a lost name or tag. The spelling differs, so that [`remove_lockout`] removes no other denial.
+const LOCKOUT: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
     r#""StringNotEquals":{"aws:ResourceAccount":"ACCOUNT"}},"Effect":"Deny","Resource":"*"}"#
@@ -162,7 +164,7 @@ impl Filter {
     /// the resources whose policies may test it.
     fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
         if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
-            return Some(DENY_ALL.into());
+            return Some(LOCKOUT.into());
         }
 
         (kind != ItemKind::Group && !lost_attributes.is_empty()).then(|| deny_other_accounts(account))
@@ -172,7 +174,7 @@ impl Filter {
 /// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
 pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
     let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
-    let lockouts = [DENY_ALL.into(), deny_other_accounts(account)];
+    let lockouts = [LOCKOUT.into(), deny_other_accounts(account)];
 
     let mut document = Document::parse(&policy.document);
     let removed = document.statements.extract_if(.., |one| lockouts.contains(&statements::canonical(one))).count();

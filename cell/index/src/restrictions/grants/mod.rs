@@ -147,6 +147,7 @@ impl Filter {
             | ItemKind::ObjectProtection
             | ItemKind::ObjectLocks
             | ItemKind::ForgottenDenials
+            | ItemKind::NewerBackup
             | ItemKind::LateRevocation
             | ItemKind::KeyDeletion => None,
         };

@@ -139,6 +139,7 @@ impl ImportRestrictions {
         self.failed.insert(account);
         if let Some(archive) = archive {
             let stored = backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
+            backups::plan::target::keep_newer_backup(&self.cx, &archive, account).boxed().await?;
             if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
                 reserve_names(&self.cx, &archive, account).boxed().await?;
             }

@@ -20,7 +20,7 @@ use crate::{
     limits::backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DUE_LOOK, RESTORES_AT_ONCE},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, restrictions::Subject};
 use bulkhead_moves::{backup, call::Call};
 use futures::{FutureExt as _, future::BoxFuture};
 use schedule::{DueBackups, Upkeep, due_at};
@@ -193,6 +193,7 @@ async fn make(
         )));
     }
     let mut archive = Archive::open(target, &cx.env).await?;
+    target::keep_newer_backup(cx, &archive, account).boxed().await?;
     target::claim(cx, &mut archive).await?;
     archive.check_conditional_writes().await?;
     let write = |chain| jobs::write(cx, (&archive, chain), source, known.clone()).boxed();
@@ -202,6 +203,10 @@ async fn make(
     let held = cx.cells.restrictions(&source.link.cell, account).await?;
     let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?.merge(&held);
     archive.save_restrictions(account, &point.chain, &restrictions).await?;
+    if restrictions.imposed().any(|subject| matches!(subject, Subject::NewerBackup(_))) {
+        return Ok(point);
+    }
+
     match archive.prune(account, &point.chain, |chain| jobs::verify(cx, (&archive, chain), &source.link).boxed()).await
     {
         Ok(()) => {}

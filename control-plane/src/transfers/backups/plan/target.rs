@@ -145,23 +145,67 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         return Ok(());
     }
 
+    let last = last_readable(archive, account).await?;
+    let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
+    if last.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
+        return Ok(());
+    }
+
     let stored = archive.restrictions(account, true).await?;
-    let subjects: Vec<_> = stored.imposed().filter(|subject| lifted.get(subject).is_some()).cloned().collect();
+    let was_lifted = |subject: &&Subject| match subject {
+        // A remainder counts only if it is as recent as its withdrawal.
+        Subject::Remainder { scope, withdrawn, .. } => {
+            let grant = Subject::Grant { scope: scope.clone(), what: withdrawn.clone() };
+            lifted.get(&grant).is_some() && stored.get(subject) >= stored.get(&grant)
+        }
+        other => lifted.get(other).is_some(),
+    };
+    let mut subjects: Vec<_> = stored.imposed().filter(was_lifted).cloned().collect();
+    if let Some((_, summary)) = last {
+        let allowed = stored.regions(summary.regions);
+        let added = lifted.regions(Vec::new()).into_iter().filter(|region| !allowed.contains(region));
+        subjects.extend(added.map(Subject::Region));
+    }
     if subjects.is_empty() {
         return Ok(());
     }
-    match claim(cx, archive).await {
-        Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {}
-        owned => return owned,
-    }
 
-    let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
-    let is_rehearsal = match archive.last_backup(account).await {
-        Err(BackupError::Damaged { .. }) => true,
-        last => last?.map(|(point, _)| point.at) > restored_at,
+    match claim(cx, archive).await {
+        Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {
+            Ok(restrictions::impose(&cx.directory, account, subjects, cx.env.clock.wall()).await?)
+        }
+        owned => owned,
+    }
+}
+
+/// If the last backup may have changes that the account has lost since, keeps that backup until an operator confirms.
+pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
+    let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let has_lost_changes = known.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. }));
+    let last = if has_lost_changes { last_readable(archive, account).await? } else { None };
+    let Some((point, summary)) = last.filter(|(point, _)| known.get(&Subject::NewerBackup(point.at)).is_none()) else {
+        return Ok(());
     };
-    if is_rehearsal {
-        restrictions::impose(&cx.directory, account, subjects, cx.env.clock.wall()).await?;
+
+    let later = known.filter(|_, entry| entry.imposed >= point.at);
+    let is_in_gap = later.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since < point.at));
+    let is_newer = later.imposed().any(|subject| match subject {
+        Subject::LostChanges { cell: Some(cell), position } => {
+            *cell == summary.cell && summary.read_to() > Some(*position)
+        }
+        Subject::LostChanges { cell: None, .. } => is_in_gap,
+        _ => false,
+    });
+    if is_newer {
+        restrictions::impose(&cx.directory, account, vec![Subject::NewerBackup(point.at)], cx.env.clock.wall()).await?;
     }
     Ok(())
+}
+
+/// `None` if the account's last backup is damaged, or there is none.
+async fn last_readable(archive: &Archive, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
+    match archive.last_backup(account).await {
+        Err(BackupError::Damaged { .. }) => Ok(None),
+        last => last,
+    }
 }

@@ -54,7 +54,9 @@ pub async fn activate(
     // The directory enforces its own restrictions even in an older cell, but only after the activation.
     let is_of_directory = |subject: &Subject| match subject {
         Subject::DisabledKey(key) | Subject::DeletedKey(key) => key.account().is_none(),
-        other => other.is_loss() || other.closes_account() || matches!(other, Subject::Region(_)),
+        other => {
+            other.is_loss() || other.closes_account() || matches!(other, Subject::Region(_) | Subject::NewerBackup(_))
+        }
     };
     if !activation.restrictions.imposed().all(is_of_directory) {
         return Err(transient(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));

@@ -98,6 +98,9 @@ pub struct Timers {
     /// The access keys whose revocation or restriction arrived after the account was back in service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late_revocations: Vec<String>,
+    /// The backups that may have writes which the account has lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub newer_backups: Vec<String>,
 }
 
 /// The lifecycle rules of a bucket that delete nothing until they are confirmed.
