@@ -73,3 +73,19 @@ def test_queue_that_was_created_again_without_a_tag_stays_closed(fleet, account)
     lose(fleet, account, recreate)
 
     assert [outcome(user.client("sqs").receive_message, QueueUrl=url) == OK for url in urls.values()] == [False, True]
+
+
+def test_tag_that_only_another_account_tests_holds(fleet, account):
+    def set_level(level):
+        account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level=level)})
+
+    partner = fleet.account("partner")
+    user = create_user(partner, "app", policy(allow(Condition={"StringEquals": {"aws:ResourceTag/level": "open"}})))
+    account.bucket("data")
+    grant = allow("s3:ListBucket", "arn:aws:s3:::data", Principal={"AWS": partner.id})
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+    set_level("open")
+
+    lose(fleet, account, lambda: set_level("secret"), "rewind")
+
+    assert outcome(user.s3.list_objects_v2, Bucket="data") == DENIED

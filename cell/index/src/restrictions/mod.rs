@@ -10,7 +10,7 @@ mod inherited;
 pub mod requests;
 pub(crate) mod revocations;
 mod rules;
-mod statements;
+pub(crate) mod statements;
 pub(crate) mod texts;
 pub(crate) mod triggered;
 pub mod undue;

@@ -5,6 +5,7 @@ use super::{
     conditions,
     values::{VARIABLE, all_values, common_values, includes_values, is_outside, items, list, other_values},
 };
+use bulkhead_model::AccountId;
 use bulkhead_policy::Policy;
 use serde_json::{Map, Value, json};
 
@@ -180,6 +181,15 @@ fn delegated(users: &Value, accounts: &Value) -> Option<Value> {
 fn names_delegates(named: &Value, statement: &Value) -> bool {
     let delegates = list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
     !delegates.is_empty() && delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
+}
+
+/// Whether a statement or an ACL's grant may apply to another account than `owner`.
+pub fn is_for_others(grant: &str, owner: AccountId) -> bool {
+    let principal = &parse(grant)[PRINCIPAL];
+    grant.starts_with("acl ")
+        || principal == "*"
+        || principal.get("CanonicalUser").is_some()
+        || principals(principal).any(|name| !name.contains(&owner.to_string()))
 }
 
 fn principals(principal: &Value) -> impl Iterator<Item = &str> {

@@ -80,7 +80,8 @@ impl<'s> Attribute<'s> {
                 fields.retain(|name, _| !name.ends_with("Principal"));
                 if !fields.contains_key("NotResource") && fields.get("Resource").is_none_or(|resource| resource == "*")
                 {
-                    fields.insert("Resource".into(), arns_of(scope, self.account).unwrap_or("*".into()));
+                    let own = arns_of(scope, self.account).filter(|_| is_of_resource);
+                    fields.insert("Resource".into(), own.unwrap_or("*".into()));
                 }
                 self.holder
             }
@@ -118,7 +119,7 @@ impl<'s> Attribute<'s> {
     fn has_key(&self, condition_key: &str) -> bool {
         let key = condition_key.to_ascii_lowercase();
         key.strip_suffix(&key_of(&self.text))
-            .is_some_and(|start| ["", "aws:", "aws:resource", "s3:bucket"].contains(&start))
+            .is_some_and(|start| ["", "aws:", "aws:resource", "iam:resource", "s3:bucket"].contains(&start))
     }
 }
 
@@ -151,6 +152,9 @@ fn arns_of(scope: &str, account: AccountId) -> Option<Value> {
         ("key", id) => json!([format!("arn:aws:kms:*:{account}:key/{id}")]),
         ("queue", name) => json!([format!("arn:aws:sqs:*:{account}:{name}")]),
         ("topic", name) => json!([format!("arn:aws:sns:*:{account}:{name}")]),
+        ("provider", name) => json!([format!("arn:aws:iam::{account}:oidc-provider/{name}")]),
+        // The scope has neither the path nor the spelling of the name.
+        ("policy", _) => json!([format!("arn:aws:iam::{account}:policy/*")]),
         _ => return None,
     })
 }

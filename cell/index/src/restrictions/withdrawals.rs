@@ -51,12 +51,16 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         };
         let grant = parse(withdrawn);
         let others = || remaining.get(scope).into_iter().flatten();
-        if others().any(|(_, other)| includes(other, &grant)) {
+        // Widening a statement withdraws nothing. If an older one covers it, another cell may remove that one.
+        let is_new = |what: &str| !before.contains(&Subject::Grant { scope: scope.clone(), what: what.into() });
+        if others().any(|(what, other)| includes(other, &grant) && is_new(what)) {
             continue;
         }
 
         changes.push((removed.clone(), true));
-        let parts = others().filter(|(_, other)| includes(&grant, other) || !intersection(other, &grant).is_empty());
+        let parts = others().filter(|(_, other)| {
+            includes(&grant, other) || includes(other, &grant) || !intersection(other, &grant).is_empty()
+        });
         let mut parts: Vec<_> = parts.map(|(what, _)| what.as_str()).collect();
         if parts.is_empty() && grant.is_object() {
             parts.push(NOTHING);
@@ -138,7 +142,7 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
         }
     }
 
-    let mut subjects = BTreeSet::new();
+    let mut subjects = of_mutual_removals(&Withdrawals::new(&own.merge(new)), &Withdrawals::new(new));
     for subject in new.imposed() {
         let Subject::Remainder { scope, withdrawn, what } = subject else { continue };
         let grant = |what: &str| Subject::Grant { scope: scope.clone(), what: what.into() };
@@ -171,6 +175,24 @@ pub fn of_conflicts(own: &Restrictions, new: &Restrictions) -> BTreeSet<Subject>
                 let added = differences(&parse(&kept), &withdrawal.grant);
                 subjects.extend(added.iter().map(|part| remainder(scope, &kept, &canonical(part))));
                 subjects.insert(grant(&kept));
+            }
+        }
+    }
+    subjects
+}
+
+/// If two cells have each removed one of two overlapping statements, neither is a remainder of the other any more.
+fn of_mutual_removals(all: &Withdrawals, new: &Withdrawals) -> BTreeSet<Subject> {
+    let mut subjects = BTreeSet::new();
+    for (scope, grants) in &new.grants {
+        for (withdrawn, theirs) in grants.iter().filter(|(_, theirs)| theirs.grant.is_object()) {
+            let (removed, kept): (Vec<_>, Vec<_>) = theirs.remainders.iter().partition(|part| {
+                all.of(scope).any(|ours| ours.grant == **part && ours.remainders.contains(&theirs.grant))
+            });
+            if !removed.is_empty() {
+                subjects.insert(Subject::Grant { scope: scope.clone(), what: withdrawn.clone() });
+                let kept = kept.into_iter().filter(|part| part.is_object());
+                subjects.extend(kept.map(|part| remainder(scope, withdrawn, &canonical(part))));
             }
         }
     }
@@ -236,6 +258,14 @@ impl Withdrawals {
         self.of(scope)
             .filter(|one| includes(&one.grant, grant) || allows_part_of(grant, &one.grant))
             .any(|one| !one.remainders.iter().any(|rest| includes(rest, grant)))
+    }
+
+    /// Whether exactly this statement was withdrawn, and its remainders are among the `present` statements.
+    pub fn is_superseded(&self, scope: &str, statement: &Value, present: &BTreeSet<String>) -> bool {
+        let withdrawal = self.grants.get(scope).and_then(|grants| grants.get(&canonical(statement)));
+        withdrawal.is_some_and(|one| {
+            !one.remainders.is_empty() && one.remainders.iter().all(|part| present.contains(&canonical(part)))
+        })
     }
 
     /// The parts of withdrawn statements that are still allowed.

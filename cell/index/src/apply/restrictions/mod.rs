@@ -212,10 +212,8 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
         }
     }
 
-    let is_label = |subject: &Subject| {
-        attributes::key(subject, attributes::OF_RESOURCE).is_some_and(|key| untested.contains(&key))
-    };
-    let mut filter = Filter::new(&restrictions.filter(|subject, _| !is_label(subject)));
+    let labels = tags::select_labels(draft, account, restrictions.imposed(), &untested)?;
+    let mut filter = Filter::new(&restrictions.filter(|subject, _| !labels.contains(subject)));
     filter.untested_keys = untested;
     Ok(filter)
 }

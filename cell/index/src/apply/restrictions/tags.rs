@@ -4,11 +4,12 @@
 use super::{rows::ItemRow, untested_keys};
 use crate::{
     apply::draft::Draft,
+    encryption::NamedKeyId,
     restrictions::{
-        self, ItemKind,
+        self, Item, ItemKind,
         attributes::{self, OF_RESOURCE},
         grants::Filter,
-        requests, texts,
+        requests, statements, texts,
         triggered::Attribute,
     },
 };
@@ -39,9 +40,46 @@ pub(super) fn drop_labels(
         labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
     }
 
-    changes
-        .retain(|(subject, is_imposed)| !is_imposed || condition_key(subject).is_none_or(|key| !labels.contains(&key)));
+    let dropped = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels)?;
+    changes.retain(|(subject, is_imposed)| !is_imposed || !dropped.contains(subject));
     Ok(())
+}
+
+/// The subjects about tags with `untested` keys, except those that another account's policies can test.
+pub(super) fn select_labels<'s>(
+    draft: &Draft<'_>,
+    account: AccountId,
+    subjects: impl Iterator<Item = &'s Subject>,
+    untested: &BTreeSet<String>,
+) -> Result<BTreeSet<Subject>, StoreError> {
+    let mut labels = BTreeSet::new();
+    for subject in subjects.filter(|subject| condition_key(subject).is_some_and(|key| untested.contains(&key))) {
+        if let Subject::Grant { scope, .. } | Subject::Denial { scope, .. } = subject
+            && !is_shared(draft, account, scope.trim_end_matches(OF_RESOURCE))?
+        {
+            labels.insert(subject.clone());
+        }
+    }
+    Ok(labels)
+}
+
+/// Whether the policy or ACL of a resource grants something to another account.
+fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str) -> Result<bool, StoreError> {
+    let item = match resource.split_once(' ') {
+        Some(("bucket", name)) => Some(Item::new(ItemKind::BucketAccess, name)),
+        Some(("queue", name)) => Some(Item::new(ItemKind::Queue, name)),
+        Some(("topic", name)) => Some(Item::new(ItemKind::Topic, name)),
+        Some(("key", id)) => id.parse().ok().map(|NamedKeyId(id)| Item::new(ItemKind::KmsKey, id)),
+        _ => None,
+    };
+    let Some(row) = item.map(|item| ItemRow::of(draft, account, item)).transpose()?.flatten() else { return Ok(false) };
+
+    let mut grants = Filter::default();
+    grants.apply(draft, account, &row.item, draft.now(row.family, &row.key)?)?;
+    Ok(grants
+        .seen
+        .iter()
+        .any(|one| matches!(one, Subject::Grant { what, .. } if statements::is_for_others(what, account))))
 }
 
 /// The current values of the tags that the new or narrowed statements among `changes` test.
@@ -65,10 +103,7 @@ pub(super) fn newly_tested_tags(
 
     let mut current = Filter::default();
     for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
-        if matches!(
-            item.kind,
-            ItemKind::BucketTags | ItemKind::Queue | ItemKind::Topic | ItemKind::KmsKey | ItemKind::Alias
-        ) {
+        if !matches!(item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role | ItemKind::AccessKey) {
             current.apply(draft, account, &item, draft.now(family, &key)?)?;
         }
     }

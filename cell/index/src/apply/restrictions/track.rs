@@ -314,11 +314,11 @@ fn changed_grants<'r>(
     Ok(changes)
 }
 
-/// The first attributes of a resource withdraw nothing. A queue may replace a deleted one with its name, though.
+/// The first attributes of a resource withdraw nothing. A queue or policy may replace a deleted one, though.
 fn drop_initial_attributes(changes: &mut Vec<(Subject, bool)>) {
     changes.retain_mut(|(subject, _)| {
         if let Subject::Denial { scope, what } = subject
-            && scope.starts_with("queue ")
+            && (scope.starts_with("queue ") || scope.starts_with("policy "))
             && scope.ends_with(LATEST_VALUE)
         {
             *subject = Subject::Hint { scope: scope.clone(), what: what.clone() };

@@ -52,8 +52,7 @@ impl Filter {
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups = self.memberships(rows, account, &id, identity.groups)?;
         denied.extend(self.missing_sources(rows, account, &mut identity)?);
-        identity.policies.iter_mut().for_each(|policy| self.statements(&id, &mut policy.document, &[]));
-        identity.policies.retain(|policy| !policy.document.is_empty());
+        self.inline_policies(&id, &mut identity.policies);
         if let Some(role) = &mut identity.role {
             self.required_policy(&format!("{id}{TRUST}"), &mut role.trust);
             let limits =
@@ -65,7 +64,19 @@ impl Filter {
         // Joining a group or attaching a policy can be a revocation too, and leaving one must not grant access.
         let present = denials_of(rows, account, &identity)?;
         let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
-        missing.extend(self.denial_for(account, kind, &lost_attributes).filter(|one| !present.contains(one)));
+        let lockout = self.denial_for(account, kind, &lost_attributes);
+        if lockout.as_deref() == Some(LOCKOUT) {
+            // The new tags cannot grant the identity anything now, but may keep others from changing it.
+            lost_attributes
+                .iter()
+                .for_each(|lost| attributes::set(&mut identity.tags, lost.trim_start_matches("Principal")));
+        }
+        missing.extend(lockout.filter(|one| !present.contains(one)));
+
+        // A second instance of a denial must outlast the removal of the first.
+        let mut distinct = BTreeSet::new();
+        let repeated = present.iter().filter(|one| !distinct.insert(*one)).cloned().collect();
+        missing.extend(self.missing_denials(&format!("{id}:repeated"), repeated));
         missing.extend(self.missing_denials(&id, present));
         if !missing.is_empty() {
             let earlier = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
@@ -74,6 +85,23 @@ impl Filter {
             identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
         }
         Ok(identity)
+    }
+
+    /// A removed statement leaves nothing behind if the statements that overlapped it are present. Otherwise its
+    /// remainder would outlast their removal.
+    fn inline_policies(&mut self, id: &str, policies: &mut Vec<NamedPolicy>) {
+        let documents: Vec<_> = policies.iter().map(|policy| Document::parse(&policy.document)).collect();
+        let present = documents.iter().flat_map(|document| &document.statements).map(statements::canonical).collect();
+
+        for (policy, mut document) in policies.iter_mut().zip(documents) {
+            let count = document.statements.len();
+            document.statements.retain(|statement| !self.imposed.is_superseded(id, statement, &present));
+            if document.statements.len() < count {
+                policy.document = document.into_text();
+            }
+            self.statements(id, &mut policy.document, &[]);
+        }
+        policies.retain(|policy| !policy.document.is_empty());
     }
 
     /// Handles the managed policies and groups that an identity lacks. One that has nothing but current
@@ -130,7 +158,13 @@ impl Filter {
     }
 
     /// A policy is known by its name, like its attachments, because tools replace a policy in order to edit it.
-    pub(super) fn managed_policy(&mut self, scope: &str, ManagedPolicy { versions, default, .. }: &mut ManagedPolicy) {
+    pub(super) fn managed_policy(&mut self, scope: &str, policy: &mut ManagedPolicy) {
+        let ManagedPolicy { versions, default, path, tags, .. } = policy;
+        self.tags(scope, tags);
+        if let Some(latest) = self.latest(scope, Some(path.clone())) {
+            *path = latest;
+        }
+
         versions.retain(|version| {
             self.is_current(scope, format!("version {} {}", version.number, version.created.0))
                 || version.number == *default
@@ -160,8 +194,8 @@ impl Filter {
         Ok(kept)
     }
 
-    /// A new name or tag can grant access as well as deny it, so it is not taken over. The identity is instead denied
-    /// the resources whose policies may test it.
+    /// A new name or tag can grant access as well as deny it, so the identity is denied the resources whose policies
+    /// may test it.
     fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
         if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
             return Some(LOCKOUT.into());

@@ -115,6 +115,7 @@ impl Filter {
             }
             ItemKind::Policy => edit(&stored, |policy| self.managed_policy(&scope("policy"), policy))?,
             ItemKind::Provider => edit(&stored, |provider: &mut IdentityProvider| {
+                self.tags(&scope("provider"), &mut provider.tags);
                 provider.clients.retain(|client| self.keeps(&scope("provider"), format!("client {client}")));
             })?,
             ItemKind::Alias => return self.alias(rows, account, stored),

@@ -1,0 +1,40 @@
+"""A user has two inline policies that overlap, and each cell of a failover changes one of them."""
+
+import pytest
+from support.errors import DENIED, outcome
+from support.fleet import one_cell, wait
+from support.identities import create_user
+from support.policies import allow, deny, policy
+from support.unsent import bring_back_first_cell, fail_over_unnoticed
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+def test_both_removals_hold(fleet, account):
+    iam = account.client("iam")
+    users = {name: create_user(account, name, policy(allow("s3:List*"))) for name in ("early", "late")}
+    for name in users:
+        iam.put_user_policy(UserName=name, PolicyName="on-call", PolicyDocument=policy(allow("s3:*")))
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: [iam.delete_user_policy(UserName=name, PolicyName="own") for name in users])
+
+    iam.delete_user_policy(UserName="early", PolicyName="on-call")
+    bring_back_first_cell(fleet)
+    iam.delete_user_policy(UserName="late", PolicyName="on-call")
+
+    assert [iam.list_user_policies(UserName=name)["PolicyNames"] for name in users] == [[], []]
+    wait("the revocations", lambda: all(outcome(user.s3.list_buckets) == DENIED for user in users.values()))
+
+
+def test_unsent_second_denial_outlasts_the_first(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app", policy(allow()))
+    denial = {"UserName": "app", "PolicyDocument": policy(deny("s3:*"))}
+    iam.put_user_policy(PolicyName="temporary", **denial)
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: iam.put_user_policy(PolicyName="permanent", **denial))
+    bring_back_first_cell(fleet)
+
+    iam.delete_user_policy(UserName="app", PolicyName="temporary")
+
+    assert outcome(user.s3.list_buckets) == DENIED
