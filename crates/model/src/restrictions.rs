@@ -276,12 +276,21 @@ impl Restrictions {
         all
     }
 
+    /// Each kind of hint has its own limit. The kind follows the last colon in the scope.
     fn trim_hints(&mut self) {
-        let hints = self.entries().filter(|(subject, _)| matches!(subject, Subject::Hint { .. }));
-        let mut hints: Vec<_> = hints.map(|(subject, entry)| (entry.imposed, subject.clone())).collect();
-        hints.sort_unstable();
-        for (_, subject) in hints.iter().rev().skip(HINTS_MAX) {
-            self.0.remove(subject);
+        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+        for (subject, entry) in self.entries() {
+            if let Subject::Hint { scope, .. } = subject {
+                let kind = scope.rsplit_once(':').map(|(_, kind)| kind.to_owned());
+                by_kind.entry(kind).or_default().push((entry.imposed, subject.clone()));
+            }
+        }
+
+        for mut hints in by_kind.into_values() {
+            hints.sort_unstable();
+            for (_, subject) in hints.iter().rev().skip(HINTS_MAX) {
+                self.0.remove(subject);
+            }
         }
     }
 

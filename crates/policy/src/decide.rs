@@ -4,6 +4,7 @@
 //! another account.
 
 use crate::{
+    earlier,
     key::Values,
     policy::{Effect, Policy, Statement},
     principal::{Caller, Identity, Named},
@@ -75,6 +76,14 @@ impl Decision {
 
 /// Decides about a request.
 pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
+    stricter(earlier::evaluate(request, |request| decide_once(request, policies)))
+}
+
+fn stricter((current, earlier): (Decision, Option<Decision>)) -> Decision {
+    earlier.filter(|earlier| earlier.is_explicit_deny() || current.allowed && !earlier.allowed).unwrap_or(current)
+}
+
+fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
     let numbered = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
     let resource = policies.resource.map(|policy| (None, policy));
     if let Some((place, _)) =
@@ -111,15 +120,23 @@ pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
 /// Decides about a request for a key of KMS. Unlike a bucket, a key is closed to its own account, the root user included, unless its policy allows the
 /// request. A key policy that names the account leaves the decision to the account's own policies.
 pub fn decide_for_key(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    let decision = decide(request, policies);
-    let is_granted = || policies.resource.is_some_and(|policy| find(request, None, policy, Effect::Allow).is_some());
-    let is_denied = decision.is_explicit_deny();
-    if is_denied || is_granted() { decision } else { decided(None, Reason::NotAllowedByResource) }
+    stricter(earlier::evaluate(request, |request| {
+        let decision = decide_once(request, policies);
+        let is_granted =
+            || policies.resource.is_some_and(|policy| find(request, None, policy, Effect::Allow).is_some());
+        let is_denied = decision.is_explicit_deny();
+        if is_denied || is_granted() { decision } else { decided(None, Reason::NotAllowedByResource) }
+    }))
 }
 
 /// Decides whether the caller may assume a role. `resource` of the policies says whom the role trusts. A caller that it names only by the account
 /// needs a policy of its own too.
 pub fn may_assume(request: &Request<'_>, policies: Policies<'_>) -> bool {
+    let (current, earlier) = earlier::evaluate(request, |request| is_trusted(request, policies));
+    current && earlier != Some(false)
+}
+
+fn is_trusted(request: &Request<'_>, policies: Policies<'_>) -> bool {
     let Some(trust) = policies.resource else { return false };
     let own = |effect| policies.identity.iter().any(|policy| find(request, None, policy, effect).is_some());
     let is_denied = own(Effect::Deny) || find(request, None, trust, Effect::Deny).is_some();

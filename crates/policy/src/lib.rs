@@ -6,6 +6,7 @@ mod action;
 mod condition;
 mod decide;
 mod document;
+pub mod earlier;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod ids;
@@ -18,7 +19,6 @@ mod resource;
 mod web_identity;
 
 pub use action::{Target, action, action_names};
-pub use condition::Condition;
 pub use decide::{Decision, Place, Policies, Reason, Request, decide, decide_for_key, may_assume};
 pub use ids::{with_arns, with_ids};
 pub use key::{Key, Kind, NoValues, TagOf, ValueList, Values};

@@ -3,9 +3,10 @@
 import pytest
 from support.disasters import lose
 from support.errors import DENIED, OK, outcome
-from support.fleet import one_cell
+from support.fleet import one_cell, wait
 from support.identities import create_user
 from support.policies import allow, deny_if, policy, tags
+from support.sessions import assume, client, role, tenant
 
 pytestmark = [pytest.mark.release, one_cell]
 
@@ -75,17 +76,46 @@ def test_queue_that_was_created_again_without_a_tag_stays_closed(fleet, account)
     assert [outcome(user.client("sqs").receive_message, QueueUrl=url) == OK for url in urls.values()] == [False, True]
 
 
-def test_tag_that_only_another_account_tests_holds(fleet, account):
+@pytest.mark.parametrize("earlier, later", [("open", "secret"), ("secret", "open")])
+def test_policy_of_another_account_must_allow_both_values_of_a_tag(fleet, account, earlier, later):
     def set_level(level):
-        account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level=level)})
+        account.s3.delete_bucket_policy(Bucket="data")
+        account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(**{"ou=level": level})})
+        grant = allow("s3:ListBucket", "arn:aws:s3:::data", Principal={"AWS": partner.id})
+        account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
 
     partner = fleet.account("partner")
-    user = create_user(partner, "app", policy(allow(Condition={"StringEquals": {"aws:ResourceTag/level": "open"}})))
+    user = create_user(partner, "app", policy(allow(), deny_if("*", {"StringEquals": {"aws:ResourceTag/ou=level": "secret"}})))
     account.bucket("data")
-    grant = allow("s3:ListBucket", "arn:aws:s3:::data", Principal={"AWS": partner.id})
-    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
-    set_level("open")
+    set_level(earlier)
 
-    lose(fleet, account, lambda: set_level("secret"), "rewind")
+    lose(fleet, account, lambda: set_level(later), "rewind")
 
     assert outcome(user.s3.list_objects_v2, Bucket="data") == DENIED
+    partner.s3.list_objects_v2(Bucket="data")
+    set_level("open")
+    user.s3.list_objects_v2(Bucket="data")
+
+
+def test_session_policy_keeps_denying_by_a_removed_tag(fleet):
+    account = tenant(fleet, "data")
+    account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level="secret")})
+    limit = policy(allow(), deny_if("*", {"StringEquals": {"aws:ResourceTag/level": "secret"}}))
+    session = client(account, assume(create_user(account, "app", policy(allow())).client("sts"), role(account), Policy=limit))
+
+    lose(fleet, account, lambda: account.s3.delete_bucket_tagging(Bucket="data"))
+
+    assert outcome(session.list_objects_v2, Bucket="data") == DENIED
+
+
+def test_new_tag_of_a_user_grants_access_once_it_is_set_again(fleet, account):
+    user = create_user(account, "app", policy(allow("sqs:*"), allow(Condition={"StringEquals": {"aws:PrincipalTag/team": "red"}})))
+
+    def tag():
+        account.client("iam").tag_user(UserName="app", Tags=tags(team="red"))
+
+    lose(fleet, account, tag, "rewind")
+
+    assert [outcome(user.s3.list_buckets), outcome(user.client("sqs").list_queues)] == [DENIED, OK]
+    tag()
+    wait("the access", user.s3.list_buckets)

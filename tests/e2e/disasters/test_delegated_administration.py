@@ -43,3 +43,14 @@ def test_user_keeps_the_tag_that_protects_it(fleet, account):
     lose(fleet, account, lambda: iam.tag_user(UserName="manager", Tags=tags(team="red")), "rewind")
 
     assert outcome(delegate.create_access_key, UserName="manager") == DENIED
+
+
+@pytest.mark.parametrize("action", ["iam:*", "*"])
+def test_managing_a_user_requires_permission_for_its_lost_name(fleet, account, action):
+    iam = account.client("iam")
+    iam.create_user(UserName="dev-app")
+    delegate = create_user(account, "delegate", policy(allow(action, f"arn:aws:iam::{account.id}:user/dev-*"))).client("iam")
+
+    lose(fleet, account, lambda: iam.update_user(UserName="dev-app", NewUserName="ops-app"), "rewind")
+
+    assert outcome(delegate.create_access_key, UserName="dev-app") == DENIED

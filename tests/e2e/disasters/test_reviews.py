@@ -5,7 +5,7 @@ from support.disasters import back_up, fetch_restrictions, health, lose, rewind_
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, wait
 from support.identities import create_user
-from support.policies import allow, deny_if, policy, tags
+from support.policies import allow, deny_if, policy
 from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without
 
 pytestmark = [pytest.mark.release, one_cell]
@@ -22,8 +22,8 @@ def restore_access(fleet, account):
 @pytest.mark.parametrize("change", CHANGES)
 def test_user_stays_listed_while_it_is_locked_out(fleet, account, change):
     iam = account.client("iam")
-    user = create_user(account, "app", policy(allow(), deny_if("*", {"StringEquals": {"aws:PrincipalTag/team": "none"}})))
-    lose(fleet, account, lambda: iam.tag_user(UserName="app", Tags=tags(team="sales")))
+    user = create_user(account, "app", policy(allow(), deny_if("*", {"StringEquals": {"aws:username": "other"}})))
+    lose(fleet, account, lambda: CHANGES["rename"](iam))
     assert outcome(user.s3.list_buckets) == DENIED
 
     CHANGES[change](iam)

@@ -3,7 +3,7 @@
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
 use super::statements::ANY;
-use crate::{identity::Identity, version::Tags};
+use crate::identity::Identity;
 use bulkhead_model::{
     Timestamp,
     restrictions::{Restrictions, Subject},
@@ -25,25 +25,24 @@ pub const OBJECT_LOCK: &str = " lock:latest";
 /// No tag has this key. Its removal records that a request has replaced all tags of a resource.
 pub const OTHER_TAGS: &str = "";
 
-pub fn of_principal(Identity { name, path, tags, .. }: &Identity) -> Vec<String> {
-    let tags = tags.iter().map(of_principal_tag);
-    tags.chain([format!("aws:username={name}"), format!("aws:PrincipalArn={path}{name}")]).collect()
-}
+pub const NAME: &str = "aws:username=";
 
-pub fn of_principal_tag((key, value): &(String, String)) -> String {
-    format!("PrincipalTag/{key}={value}")
+pub fn of_principal(Identity { name, path, .. }: &Identity) -> Vec<String> {
+    vec![format!("{NAME}{name}"), format!("aws:PrincipalArn={path}{name}")]
 }
 
 pub fn of_resource((key, value): &(String, String)) -> String {
-    format!("Tag/{key}={value}")
+    format!("Tag/{}={value}", key.replace('%', "%25").replace('=', "%3D"))
 }
 
-/// Sets the tag that `of_resource` has described.
-pub fn set(tags: &mut Tags, attribute: &str) {
-    if let Some((key, value)) = attribute.strip_prefix("Tag/").and_then(|tag| tag.split_once('=')) {
-        tags.retain(|(other, _)| other != key);
-        tags.push((key.into(), value.into()));
-    }
+/// The tag that `of_resource` has described.
+pub fn tag(attribute: &str) -> Option<(String, String)> {
+    let (key, value) = attribute.strip_prefix("Tag/")?.split_once('=')?;
+    Some((unescape(key), value.into()))
+}
+
+fn unescape(key: &str) -> String {
+    key.replace("%3D", "=").replace("%25", "%")
 }
 
 /// The entries of `selected` that no later change in `all` has replaced. Two cells can each have changed the same tag
@@ -91,16 +90,21 @@ pub fn key(subject: &Subject, kind: &str) -> Option<String> {
 }
 
 pub fn key_of(attribute: &str) -> String {
-    attribute.trim_start_matches(ANY).split('=').next().unwrap_or_default().to_ascii_lowercase()
+    unescape(attribute.trim_start_matches(ANY).split('=').next().unwrap_or_default()).to_ascii_lowercase()
 }
 
 /// Whether a policy, given in lower case, may depend on the attribute with this key. An identity can be the resource
 /// of a request as well as its principal.
 pub fn is_tested(key: &str, policy: &str) -> bool {
-    policy.contains(key.trim_start_matches("principal")) || key == "aws:username" && policy.contains("\"iam:")
+    policy.contains(key) || key == "aws:username" && policy.contains("\"iam:")
 }
 
 pub fn is_tag(subject: &Subject) -> bool {
-    let (Subject::Grant { what, .. } | Subject::Denial { what, .. }) = subject else { return false };
-    ["Tag/", "PrincipalTag/", "tag "].iter().any(|prefix| what.starts_with(prefix))
+    key(subject, OF_RESOURCE).is_some()
+}
+
+/// The policies of any account can test these. The scopes of other resources begin with their kind and a space.
+pub fn is_tag_of_identity(subject: &Subject) -> bool {
+    let (Subject::Grant { scope, .. } | Subject::Denial { scope, .. }) = subject else { return false };
+    is_tag(subject) && !scope.contains(' ')
 }

@@ -54,14 +54,10 @@ pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Val
 }
 
 /// The operator, key and values of each test.
-pub fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
+fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> {
     condition.as_object().into_iter().flatten().flat_map(|(operator, keys)| {
         keys.as_object().into_iter().flatten().map(move |(key, values)| (operator, key, values))
     })
-}
-
-pub fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 fn is_negated(operator: &str) -> bool {
@@ -70,6 +66,7 @@ fn is_negated(operator: &str) -> bool {
 
 /// Whether one of `values` matches every request that `value` matches.
 fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let narrow = text(value);
 
     list(values).iter().map(text).any(|wide| {

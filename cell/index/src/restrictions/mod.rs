@@ -12,7 +12,6 @@ pub(crate) mod revocations;
 mod rules;
 pub(crate) mod statements;
 pub(crate) mod texts;
-pub(crate) mod triggered;
 pub mod undue;
 mod values;
 pub(crate) mod withdrawals;
@@ -36,6 +35,8 @@ use serde::{Deserialize, Serialize};
 pub const WEB_SESSIONS: &str = "identity providers";
 /// Likewise, those that were obtained with the session of another role.
 pub const CHAINED_SESSIONS: &str = "roles";
+/// The tag with the name that a user or group has lost. Managing it requires permission for that name too.
+pub const LATER_NAME: &str = "bulkhead:later-name";
 /// The attribute of a webhook's queue that holds its topic and its withdrawn subscription.
 pub(crate) const REMOVED_SUBSCRIPTION: &str = "BulkheadRemovedSubscription";
 

@@ -4,7 +4,7 @@
 //! attribute, only a record of the request shows which of the two came later.
 
 use super::{
-    attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
+    attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
     statements::ANY,
     withdrawals::ANY_STATEMENT,
 };
@@ -13,15 +13,10 @@ use bulkhead_model::restrictions::{Restrictions, Subject};
 /// The scope of the entries that say which attributes session policies test. Those policies are not stored.
 const SESSION_POLICIES: &str = "session policies";
 /// Parts of condition keys, each with the beginning of the attributes that it tests.
-const CONDITION_KEYS: [(&str, &str); 5] = [
-    ("resourcetag/", "tag/"),
-    ("resourcetag/", "principaltag/"),
-    ("buckettag/", "tag/"),
-    ("principaltag/", "principaltag/"),
-    ("kms:resourcealiases", "kms:resourcealiases"),
-];
+const CONDITION_KEYS: [(&str, &str); 3] =
+    [("resourcetag/", "tag/"), ("buckettag/", "tag/"), ("kms:resourcealiases", "kms:resourcealiases")];
 
-/// `resource` is the kind and the name, such as `queue jobs`.
+/// `resource` is the kind and the name, such as `queue jobs`, or the id of a user or role.
 pub fn tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Subject> {
     let subject =
         |tag| Subject::Denial { scope: format!("{resource}{OF_RESOURCE}"), what: attributes::of_resource(tag) };
@@ -29,7 +24,10 @@ pub fn tags_set(resource: &str, tags: &[(String, String)]) -> Vec<Subject> {
 }
 
 pub fn tags_removed(resource: &str, keys: &[String]) -> Vec<Subject> {
-    let subject = |key| Subject::Grant { scope: format!("{resource}{OF_RESOURCE}"), what: format!("{ANY}Tag/{key}=") };
+    let subject = |key: &String| Subject::Grant {
+        scope: format!("{resource}{OF_RESOURCE}"),
+        what: format!("{ANY}{}", attributes::of_resource(&(key.clone(), String::new()))),
+    };
     keys.iter().map(subject).collect()
 }
 
@@ -41,15 +39,6 @@ pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
 /// Takes the ids of the user and the group.
 pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
     vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
-}
-
-pub fn identity_tags_set(id: &str, tags: &[(String, String)]) -> Vec<Subject> {
-    let scope = format!("{id}{OF_PRINCIPAL}");
-    tags.iter().map(|tag| Subject::Denial { scope: scope.clone(), what: attributes::of_principal_tag(tag) }).collect()
-}
-
-pub fn identity_tags_removed(id: &str, keys: &[String]) -> Vec<Subject> {
-    keys.iter().map(|key| Subject::Grant { scope: id.into(), what: format!("{ANY}tag {key}=") }).collect()
 }
 
 pub fn session_duration_set(role_id: &str, seconds: u32) -> Vec<Subject> {

@@ -39,10 +39,14 @@ impl Revocation {
 
         let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
         let is_permission =
-            ["policy ", "group ", "acl ", "client ", "tag ", REFERENCE].iter().any(|kind| what.starts_with(kind))
+            ["policy ", "group ", "acl ", "client ", REFERENCE].iter().any(|kind| what.starts_with(kind))
                 || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
                 || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
-        is_permission.then(|| scope.strip_suffix(TRUST).map_or((Self::Other, &scope[..]), |role| (Self::Trust, role)))
+        is_permission.then(|| {
+            scope
+                .strip_suffix(TRUST)
+                .map_or((Self::Other, scope.trim_end_matches(OF_RESOURCE)), |role| (Self::Trust, role))
+        })
     }
 
     fn marker(self, epoch: Epoch) -> Subject {

@@ -114,8 +114,11 @@ pub fn exceptions(rules: &[replication::Rule]) -> Vec<String> {
 
     let mut found = Vec::new();
     for (at, kind) in [MARKERS, KMS_OBJECTS].into_iter().enumerate() {
-        for rule in enabled().filter(|rule| !copies(rule)[at]) {
-            if enabled().any(|other| copies(other)[at] && overrides(rule, other)) {
+        for rule in enabled() {
+            let differs = |other: &replication::Rule| {
+                !copies(rule)[at] || kind == KMS_OBJECTS && rule.destination.key != other.destination.key
+            };
+            if enabled().any(|other| copies(other)[at] && differs(other) && overrides(rule, other)) {
                 found.push(format!("{kind} {} {}", rule.destination.bucket, digest(&rule.filter)));
             }
         }

@@ -249,6 +249,10 @@ impl Withdrawals {
         self.grants.is_empty() && self.denials.is_empty()
     }
 
+    pub fn grants(&self, scope: &str) -> impl Iterator<Item = &String> {
+        self.grants.get(scope).into_iter().flat_map(BTreeMap::keys)
+    }
+
     pub fn denials(&self, scope: &str) -> impl Iterator<Item = &String> {
         self.denials.get(scope).into_iter().flatten()
     }

@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
     index::IndexHandle,
     keys::named_keys,
     named_key::{Deletion, NamedKey},
-    restrictions::{ItemKind, is_paused},
+    restrictions::{self, ItemKind, is_paused},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
@@ -84,6 +84,9 @@ impl KeepNamedKeys {
         if !self.index.gate().may_act(self.index.local().reader(), account)? {
             return Ok(());
         }
+        let paused = restrictions::paused(self.index.local().reader(), account)?;
+        let may_lack_locks = paused.iter().any(|item| item.kind == ItemKind::ObjectLocks);
+
         let (mut to_rotate, mut to_destroy) = (Vec::new(), Vec::new());
         for (_, key) in keys {
             if is_paused(self.index.local().reader(), account, ItemKind::KeyDeletion, key.id.0)? {
@@ -93,6 +96,7 @@ impl KeepNamedKeys {
                 Due::Nothing => {}
                 Due::Rotation => to_rotate.push(key.id),
                 Due::Full => self.left.full += 1,
+                Due::Destruction(_) if may_lack_locks => {}
                 Due::Destruction(deletion) => to_destroy.push((key.id, deletion)),
                 Due::Kept(until) => self.note_kept(account, key.id, until),
             }

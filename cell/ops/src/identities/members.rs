@@ -173,6 +173,7 @@ impl Edit<'_> {
         if let Some(new) = new_name {
             check_name_of(kind, new)?;
             identity.name = new.to_owned();
+            identity.tags.retain(|(key, _)| key != restrictions::LATER_NAME);
         }
         if let Some(new) = renamed {
             self.check_new(self.view.identity(self.account, kind, new)?.as_ref(), || described(kind, new))?;

@@ -36,6 +36,7 @@ use bulkhead_model::{
     restrictions::Subject,
     settings::{Hosts, IDENTITY_PROVIDERS},
 };
+use bulkhead_policy::earlier;
 use bulkhead_replica::Reader;
 use bulkhead_service::env::Rng;
 
@@ -263,6 +264,10 @@ pub fn check_tags(before: &Tags, tags: &Tags) -> Result<(), OpError> {
 
 /// Adds tags, and replaces those of the same key.
 pub fn merge_tags(tags: &mut Tags, more: Tags) {
-    tags.retain(|(key, _)| more.iter().all(|(other, _)| other != key));
+    tags.retain(|(key, _)| !more.iter().any(|(other, _)| earlier::replaces(other, key)));
     tags.extend(more);
+}
+
+pub fn remove_tags(tags: &mut Tags, keys: &[String]) {
+    tags.retain(|(stored, _)| !keys.iter().any(|key| earlier::replaces(key, stored)));
 }

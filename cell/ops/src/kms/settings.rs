@@ -3,7 +3,7 @@
 use super::{Keys, KmsError, in_range};
 use crate::{
     OpError,
-    identities::{IdentityError, check_tags, merge_tags},
+    identities::{IdentityError, check_tags, merge_tags, remove_tags},
     policies::check_readable,
     principals::{self, Shown, malformed},
 };
@@ -102,7 +102,7 @@ impl Keys<'_, '_> {
     /// As [`Self::key`].
     pub fn untag(&mut self, name: &str, tag_keys: &[String]) -> Result<(), OpError> {
         let changed = self.change(name, |_, key| {
-            key.tags.retain(|(tag, _)| !tag_keys.contains(tag));
+            remove_tags(&mut key.tags, tag_keys);
             Ok(())
         })?;
         self.edit.override_unsent(requests::tags_removed(&format!("key {}", changed.id), tag_keys))

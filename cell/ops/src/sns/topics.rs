@@ -153,7 +153,7 @@ impl Topics<'_> {
 
     pub async fn untag(self, arn: &str, keys: &[String]) -> Result<(), OpError> {
         self.update("sns:UntagResource", arn, |edit, topic| {
-            topic.tags.retain(|(key, _)| !keys.contains(key));
+            identities::remove_tags(&mut topic.tags, keys);
             edit.override_unsent(requests::tags_removed(&format!("topic {}", topic.name), keys))
         })
         .await

@@ -3,7 +3,7 @@
 use super::{Sqs, attributes::settings, error, fifo, redrive::ALLOW_POLICY};
 use crate::{
     OpError,
-    identities::{self, Edit, check_tags, merge_tags},
+    identities::{self, Edit, check_tags, merge_tags, remove_tags},
     queues::{
         access::{self, Permission, Resource, Service},
         attributes::{forbidden_character, invalid, is_name},
@@ -99,7 +99,7 @@ impl Sqs<'_> {
             Change::Purge => queue.id = QueueId(edit.rng.u64()),
             Change::SetAttributes(attributes) => self.configure(edit.view, &mut queue, attributes)?,
             Change::Tag(tags) => tag(&mut queue, tags)?,
-            Change::Untag(keys) => queue.tags.retain(|(key, _)| !keys.contains(key)),
+            Change::Untag(keys) => remove_tags(&mut queue.tags, keys),
             Change::AddPermission { label, accounts, actions } => {
                 access::add_permission(
                     Service::Sqs,

@@ -10,6 +10,7 @@ use crate::{
 };
 use bulkhead_cell_index::{
     identity::IdentityKind::{self, Group, Role, User},
+    restrictions::LATER_NAME,
     seal::CellKey,
 };
 use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::Edit};
@@ -150,7 +151,8 @@ fn arns_of(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<Vec<Strin
         new.push(name);
     }
     let renamed = new.into_iter().map(|new| arn(new_path.unwrap_or(path), new));
-    Ok([arn(path, name)].into_iter().chain(renamed).collect())
+    let later = found.iter().flat_map(|found| &found.tags).filter(|(key, _)| key == LATER_NAME);
+    Ok([arn(path, name)].into_iter().chain(renamed).chain(later.map(|(_, name)| arn(path, name))).collect())
 }
 
 /// All users, groups or roles below the path in question, as in `arn:aws:iam::123456789012:user/`.

@@ -102,22 +102,27 @@ fn listed(
 pub fn tag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
     let tags = form.tags();
     let identity = edit.change(kind, name(form, kind)?, |identity| {
-        identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| is_same_key(key, other)));
+        identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| replaces(other, key)));
         identity.tags.extend(tags.clone());
         Ok(())
     })?;
-    edit.override_unsent(requests::identity_tags_set(&identity.id, &tags))?;
+    edit.override_unsent(requests::tags_set(&identity.id, &tags))?;
     nothing()
 }
 
 pub fn untag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
     let keys = form.tag_keys();
     let identity = edit.change(kind, name(form, kind)?, |identity| {
-        identity.tags.retain(|(key, _)| !keys.iter().any(|other| is_same_key(key, other)));
+        identity.tags.retain(|(key, _)| !keys.iter().any(|other| replaces(other, key)));
         Ok(())
     })?;
-    edit.override_unsent(requests::identity_tags_removed(&identity.id, &keys))?;
+    edit.override_unsent(requests::tags_removed(&identity.id, &keys))?;
     nothing()
+}
+
+/// Whether setting or removing the tag `key` replaces the `stored` one.
+fn replaces(key: &str, stored: &str) -> bool {
+    is_same_key(key, stored) || is_same_key(key, stored.trim_start_matches(bulkhead_policy::earlier::PREFIX))
 }
 
 pub fn list_tags(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {

@@ -10,11 +10,12 @@ use bulkhead_cell_index::{
         IdentityKind::{Group, Role, User},
         ManagedPolicy,
     },
+    restrictions::requests,
     seal::CellKey,
 };
 use bulkhead_cell_ops::{
     OpError,
-    identities::{Edit, IdentityError, check_path, merge_tags, provided},
+    identities::{Edit, IdentityError, check_path, merge_tags, provided, remove_tags},
 };
 
 /// The managed policy with the ARN in the request.
@@ -98,13 +99,17 @@ pub fn list(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
 }
 
 pub fn tag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    edit.tag_managed(&policy_of(form, edit)?.name, |tags| merge_tags(tags, form.tags()))?;
+    let name = policy_of(form, edit)?.name;
+    edit.tag_managed(&name, |tags| merge_tags(tags, form.tags()))?;
+    edit.override_unsent(requests::tags_set(&format!("policy {}", name.to_ascii_lowercase()), &form.tags()))?;
     nothing()
 }
 
 pub fn untag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
     let keys = form.tag_keys();
-    edit.tag_managed(&policy_of(form, edit)?.name, |tags| tags.retain(|(key, _)| !keys.contains(key)))?;
+    let name = policy_of(form, edit)?.name;
+    edit.tag_managed(&name, |tags| remove_tags(tags, &keys))?;
+    edit.override_unsent(requests::tags_removed(&format!("policy {}", name.to_ascii_lowercase()), &keys))?;
     nothing()
 }
 

@@ -6,12 +6,13 @@ use super::{
     write,
 };
 use crate::xml::Xml;
-use bulkhead_cell_index::{date::document_date, identity::IdentityProvider, seal::CellKey};
+use bulkhead_cell_index::{date::document_date, identity::IdentityProvider, restrictions::requests, seal::CellKey};
 use bulkhead_cell_ops::{
     OpError,
     identities::{
         Edit, merge_tags,
         providers::{provider_arn, provider_name},
+        remove_tags,
     },
 };
 
@@ -87,13 +88,20 @@ pub fn update_thumbprints(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outc
 
 pub fn tag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
     edit.change_provider(form.need(ARN)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
+    edit.override_unsent(requests::tags_set(&scope(form, edit)?, &form.tags()))?;
     nothing()
 }
 
 pub fn untag(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
     let keys = form.tag_keys();
-    edit.change_provider(form.need(ARN)?, |provider| provider.tags.retain(|(key, _)| !keys.contains(key)))?;
+    edit.change_provider(form.need(ARN)?, |provider| remove_tags(&mut provider.tags, &keys))?;
+    edit.override_unsent(requests::tags_removed(&scope(form, edit)?, &keys))?;
     nothing()
+}
+
+/// The scope of the provider's restrictions.
+fn scope(form: &Form, edit: &Edit<'_>) -> Result<String, OpError> {
+    Ok(format!("provider {}", provider_name(&edit.provider(form.need(ARN)?)?.issuer)))
 }
 
 pub fn list_tags(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {

@@ -8,7 +8,7 @@ mod tags;
 pub(super) mod track;
 mod webhooks;
 
-use super::{Decision, accounts, draft::Draft, identities, moves, rewind, timers};
+use super::{Decision, accounts, draft::Draft, identities, moves, queues, rewind, timers};
 use crate::{
     command::Done,
     copy, date, format,
@@ -47,6 +47,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             // Somebody who had lost access may have scheduled deletions.
             if is_serving && (has_gap || sessions::has_late_revocation(&new)) {
                 timers::pause_all(draft, account)?;
+                queues::redrive::cancel_all(draft, account)?;
             }
 
             let is_recovering = draft.get(&keys::meta::unchecked(account))?.is_some();
@@ -138,7 +139,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     }
     store(draft, account, &own, &merged);
 
-    let mut new = other.unknown_to(&own).filter(|subject, entry| match subject {
+    let new = other.unknown_to(&own).filter(|subject, entry| match subject {
         Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
         // The settings also close a deleted account.
         Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
@@ -152,14 +153,11 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
             draft.put(keys::restrictions::paused(account, &item), &Paused(item));
         }
     }
-    // An operator may have confirmed a deletion before its cancellation arrived.
-    if new.entries().any(|(subject, entry)| entry.is_lifted && grants::is_key_deletion(subject)) {
+    // An operator may have confirmed a deletion before its cancellation or postponement arrived.
+    if new.entries().any(|(subject, _)| grants::is_key_deletion(subject)) {
         timers::pause_key_deletions(draft, account)?;
     }
 
-    for denial in tags::triggered_denials(draft, account, &new)? {
-        new.impose(denial, draft.time());
-    }
     let mut filter = filter_for(draft, account, &new)?;
     filter.is_late = true;
     if filter.has_effect() {

@@ -6,7 +6,7 @@ use crate::{
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
-    encryption::{KeyKind, NamedKeyId},
+    encryption::{KeyKind, NamedKeyUse},
     format::V15,
     keys,
     record::Object,
@@ -84,16 +84,18 @@ pub fn track_overwrite(
 ) -> Result<(), StoreError> {
     // The ETag of an encrypted object changes with every copy.
     let may_be_copy = old.len == new.len;
-    let has_new_key = kms_key(new).is_some() && kms_key(new) != kms_key(old);
+    let has_new_key = protecting_key(new).is_some() && protecting_key(new) != protecting_key(old);
 
     let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectProtection));
     track(draft, state, kinds.filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))
 }
 
-fn kms_key(object: &Object) -> Option<NamedKeyId> {
+/// The key and context that a reader needs permission for, or must present.
+fn protecting_key(object: &Object) -> Option<KeyKind> {
     match &object.encryption.as_ref()?.kind {
-        KeyKind::Named(named) => Some(named.key),
-        KeyKind::Account | KeyKind::Customer { .. } => None,
+        KeyKind::Named(named) => Some(KeyKind::Named(Box::new(NamedKeyUse { version: 0, ..(**named).clone() }))),
+        customer @ KeyKind::Customer { .. } => Some(customer.clone()),
+        KeyKind::Account => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
 //! that may have made other changes meanwhile.
 
-use super::{impose, pause_deliveries, rows::ItemRow};
+use super::{impose, pause_deliveries, rows::ItemRow, untested_keys};
 use crate::{
     apply::draft::Draft,
     copy,
@@ -17,6 +17,7 @@ use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Entry, Restrictions, Subject},
 };
+use bulkhead_policy::earlier;
 use bulkhead_replica::StoreError;
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -85,8 +86,9 @@ pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions)
     // The last gap is that of this activation.
     let mut unseen = gaps(&new);
     unseen.pop();
-    let last_recovery = gaps(own).iter().chain(&unseen).map(|gap| *gap.end()).max();
-    let mut missed = new.filter(|subject, entry| !subject.is_loss() && Some(entry.imposed) <= last_recovery);
+    let last_own = gaps(own).last().map(|gap| *gap.end());
+    let was_missed = |at| Some(at) <= last_own || unseen.iter().any(|gap| gap.contains(&at));
+    let mut missed = new.filter(|subject, entry| !subject.is_loss() && was_missed(entry.imposed));
 
     // This copy may itself have had unsent revocations.
     for gap in unseen {
@@ -144,7 +146,7 @@ fn repeated(own: &Restrictions, new: &Restrictions, kind: Revocation) -> BTreeSe
 fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {
     let mut issuers = BTreeSet::new();
     for ((family, key), value) in draft.writes() {
-        let Some(ItemRow { item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
+        let Some(ItemRow { account, item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
         if item.kind == ItemKind::Provider {
             issuers.insert(WEB_SESSIONS.into());
         } else if matches!(item.kind, ItemKind::Role | ItemKind::Policy) {
@@ -156,7 +158,11 @@ fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>,
         {
             let before: Identity = format::decode(&before)?;
             let after: Identity = format::decode(after)?;
-            if before.role != after.role {
+            // A policy may permit assuming the role by its tags.
+            let added = after.tags.iter().filter(|tag| !before.tags.contains(tag));
+            let keys = added.map(|(key, _)| format!("resourcetag/{}", key.trim_start_matches(earlier::PREFIX)));
+            let keys: BTreeSet<_> = keys.map(|key| key.to_ascii_lowercase()).collect();
+            if before.role != after.role || untested_keys(draft, account, keys.clone())? != keys {
                 issuers.insert(after.id);
             }
         }

@@ -9,24 +9,21 @@ use crate::{
         self, Item, ItemKind,
         attributes::{self, OF_RESOURCE},
         grants::Filter,
-        requests, statements, texts,
-        triggered::Attribute,
+        requests, statements,
     },
 };
-use bulkhead_model::{
-    AccountId,
-    restrictions::{Restrictions, Subject},
-};
+use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
+/// `None` unless the subject could be a label.
 fn condition_key(subject: &Subject) -> Option<String> {
-    attributes::key(subject, OF_RESOURCE)
+    attributes::key(subject, OF_RESOURCE).filter(|_| !attributes::is_tag_of_identity(subject))
 }
 
-/// Drops the new values of tags that no policy tests. The removal of a tag stays, because [`newly_tested_tags`] could
-/// not find it later.
-pub(super) fn drop_labels(
+/// Turns the new values of tags that no policy tests into hints. The removal of a tag stays, because
+/// [`newly_tested_tags`] could not find it later.
+pub(super) fn demote_labels(
     draft: &Draft<'_>,
     account: AccountId,
     changes: &mut Vec<(Subject, bool)>,
@@ -40,8 +37,14 @@ pub(super) fn drop_labels(
         labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
     }
 
-    let dropped = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels)?;
-    changes.retain(|(subject, is_imposed)| !is_imposed || !dropped.contains(subject));
+    changes.retain_mut(|(subject, is_imposed)| {
+        if !*is_imposed || condition_key(subject).is_none_or(|key| !labels.contains(&key)) {
+            return true;
+        }
+        let Subject::Denial { scope, what } = subject.clone() else { return false };
+        *subject = Subject::Hint { scope, what };
+        true
+    });
     Ok(())
 }
 
@@ -111,55 +114,4 @@ pub(super) fn newly_tested_tags(
     let values = current.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. }));
     let tested = values.filter(|subject| condition_key(subject).is_some_and(|key| statements.contains(&key)));
     Ok(tested.map(|subject| (subject, true)).collect())
-}
-
-/// The restrictions that keep data closed when `selected` changes tags or aliases in the account's rows. A new tag that
-/// would grant access is left out, and the denials of each tag that is left out stay in force.
-pub(super) fn triggered_denials(
-    draft: &Draft<'_>,
-    account: AccountId,
-    selected: &Restrictions,
-) -> Result<BTreeSet<Subject>, StoreError> {
-    let changed: Vec<_> = selected.imposed().filter_map(|one| Some((one, Attribute::of(one, account)?))).collect();
-    if changed.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-
-    let mut current = Filter::default();
-    for ItemRow { item, family, key, .. } in ItemRow::all(draft, account)? {
-        current.apply(draft, account, &item, draft.now(family, &key)?)?;
-    }
-    let present: Vec<_> = current.seen.iter().filter_map(|one| Attribute::of(one, account)).collect();
-
-    // A rewind may not have brought back the rows of the recorded denials yet.
-    let record = restrictions::of(draft.view(), account)?;
-    let recorded = texts::expand(&record, &record).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
-    let statements: BTreeSet<_> = current.seen.iter().chain(recorded.imposed()).filter(has_condition).collect();
-
-    let all = record.merge(selected);
-    let latest = texts::expand(&attributes::without_replaced(selected, &all), &all);
-    let added = latest.imposed().filter(|subject| !matches!(subject, Subject::Grant { .. })).filter(has_condition);
-    let with_added: BTreeSet<_> = added.chain(statements.iter().copied()).collect();
-
-    let mut subjects = BTreeSet::new();
-    for (subject, attribute) in &changed {
-        match (subject, current.seen.contains(subject), attribute.removal()) {
-            (Subject::Grant { .. }, true, _) => {
-                subjects.extend(statements.iter().filter_map(|statement| attribute.denial_for(statement)));
-            }
-            (Subject::Denial { .. }, false, Some(removal)) if latest.get(subject).is_some() => {
-                let earlier = present.iter().find(|other| attribute.replaces(other));
-                if statements.iter().any(|statement| attribute.opens(statement, earlier)) {
-                    subjects.insert(removal);
-                    subjects.extend(with_added.iter().filter_map(|statement| attribute.denial_for(statement)));
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(subjects)
-}
-
-fn has_condition(subject: &&Subject) -> bool {
-    matches!(subject, Subject::Grant { what, .. } | Subject::Denial { what, .. } if what.contains("Condition"))
 }

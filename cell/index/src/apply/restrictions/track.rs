@@ -3,7 +3,7 @@
 use super::{
     awaits_review, filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
     rows::{ItemRow, account_of},
-    tags::{drop_labels, newly_tested_tags, triggered_denials},
+    tags::{demote_labels, newly_tested_tags},
     update,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     }
     rows.iter().try_for_each(|row| update_confirmations(draft, row, source))?;
     match source {
-        Source::Rewind(account) if !rows.is_empty() => restrict_rewound(draft, account, &mut rows)?,
+        Source::Rewind(account) if !rows.is_empty() => restrict_rewound(draft, account, &rows)?,
         Source::Directory => return Ok(()),
         Source::Request | Source::Rewind(_) | Source::Transfer => {}
     }
@@ -105,7 +105,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         if source == Source::Request {
             changed.extend(newly_tested_tags(draft, account, &changed)?);
         }
-        drop_labels(draft, account, &mut changed)?;
+        demote_labels(draft, account, &mut changed)?;
         texts::shorten(&mut changed);
         changes.entry(account).or_default().extend(changed);
     }
@@ -187,8 +187,7 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
     Ok(())
 }
 
-/// Adds any further rows that it changes to `rows`.
-fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &mut Vec<ItemRow>) -> Result<(), StoreError> {
+fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
     let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
     let mut since = restrictions::since(draft.view(), account, rewind.target.at)?;
     if since.get(&Subject::Forgotten).is_some() {
@@ -197,26 +196,10 @@ fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &mut Vec<It
         report_forgotten_denials(draft, account);
     }
 
-    let triggered = triggered_denials(draft, account, &since)?;
-    triggered.iter().for_each(|denial| since.impose(denial.clone(), draft.time()));
-
     let mut filter = filter_for(draft, account, &since)?;
     filter.rewound_to = Some(rewind.target.at);
     restrict_rows(draft, rows, filter)?;
-    pause_deliveries(draft, rows)?;
-
-    // The triggered denials can belong to rows that the rewind leaves alone.
-    if !triggered.is_empty() {
-        let mut others = ItemRow::all(draft, account)?;
-        others.retain(|other| rows.iter().all(|row| row.item != other.item));
-        restrict_rows(draft, &others, Filter::new(&since.filter(|subject, _| triggered.contains(subject))))?;
-        for row in others {
-            if draft.now(row.family, &row.key)? != draft.stored(row.family, &row.key)? {
-                rows.push(row);
-            }
-        }
-    }
-    Ok(())
+    pause_deliveries(draft, rows)
 }
 
 /// The denials that the rows had before the command.
@@ -323,7 +306,10 @@ fn drop_initial_attributes(changes: &mut Vec<(Subject, bool)>) {
         {
             *subject = Subject::Hint { scope: scope.clone(), what: what.clone() };
         }
-        [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE].iter().all(|kind| attributes::key(subject, kind).is_none())
+        !attributes::is_tag_of_identity(subject)
+            && [OF_PRINCIPAL, SESSION_DURATION, LATEST_VALUE]
+                .iter()
+                .all(|kind| attributes::key(subject, kind).is_none())
     });
 }
 

@@ -65,6 +65,8 @@ pub(in crate::apply) fn change_marks(
         !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| !status.is_replica());
     if let Some(status) = object.replication.as_mut().filter(|status| status.is_replica()) {
         // The hold or the tags are the owner's from now on.
+        let takes_over_hold = status.is_held_by_source() && change == ObjectChange::LegalHold(true);
+        restrictions::objects::track(draft, &state, takes_over_hold.then_some(ItemKind::ObjectProtection))?;
         let is_held_by_source = status.is_held_by_source() && !matches!(change, ObjectChange::LegalHold(_));
         let is_retagged = matches!(change, ObjectChange::Tags(_)) && draft.cell_format >= V15;
         let source_tags = status.source_tags().or(is_retagged.then(|| tags_digest(&object.marks.tags)));
@@ -79,9 +81,6 @@ pub(in crate::apply) fn change_marks(
         // If a recovery lost this hold, replicating the version's tags would remove the replica's hold as well.
         let is_newly_held = object.marks.legal_hold && !before.legal_hold;
         restrictions::objects::track(draft, &state, is_newly_held.then_some(ItemKind::ObjectTags))?;
-    }
-    if !Locks::of(&before, draft.time()).covers(Locks::of(&object.marks, draft.time())) {
-        restrictions::objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     store(draft, (at, &state), row, &object, &before)?;
     Ok(versioned(state.mode.versioning, &object, Done::Ok))
@@ -142,6 +141,9 @@ fn store(
 ) -> Decision<()> {
     named_keys::keep_for(draft, state.owner, object)?;
     restrictions::objects::track(draft, state, restrictions::objects::differences(before, &object.marks))?;
+    if !Locks::of(before, draft.time()).covers(Locks::of(&object.marks, draft.time())) {
+        restrictions::objects::track(draft, state, [ItemKind::ObjectProtection])?;
+    }
     draft.put(row, object);
     let Marks { tags, retention, acl, .. } = &object.marks;
     for (has_changed, kind) in [

@@ -1,12 +1,12 @@
 //! The grants and denials of users, groups, roles and managed policies.
 
-use super::Filter;
+use super::{Filter, tags};
 use crate::{
     history::Rows,
     identity::{Identity, IdentityKind, ManagedPolicy, NamedPolicy},
     keys,
     restrictions::{
-        ItemKind,
+        ItemKind, LATER_NAME,
         attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
         inherited::{Source, denials_of, source_scopes},
         revocations::TRUST,
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 /// The inline policy that receives the `Deny` statements that an identity lacks.
 const DENIALS_POLICY: &str = "BulkheadRestrictions";
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
-/// The same for a lost name or tag. The spelling differs, so that [`remove_lockout`] removes no other denial.
+/// The same for a lost name or path. The spelling differs, so that [`remove_lockout`] removes no other denial.
 const LOCKOUT: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
@@ -47,7 +47,11 @@ impl Filter {
         }
 
         let lost_attributes = self.missing_denials(&format!("{id}{OF_PRINCIPAL}"), attributes::of_principal(&identity));
-        identity.tags.retain(|(name, value)| self.keeps(&id, format!("tag {name}={value}")));
+        identity.tags.retain(|_| !self.withdraws_all);
+        self.tags(&id, &mut identity.tags);
+        for name in lost_attributes.iter().filter_map(|lost| lost.strip_prefix(attributes::NAME)) {
+            tags::set(&mut identity.tags, LATER_NAME, name);
+        }
         identity.path = self.latest(&id, Some(identity.path.clone())).unwrap_or(identity.path);
         identity.attached.retain(|name| self.keeps(&id, format!("policy {name}")));
         identity.groups = self.memberships(rows, account, &id, identity.groups)?;
@@ -65,12 +69,6 @@ impl Filter {
         let present = denials_of(rows, account, &identity)?;
         let mut missing: BTreeSet<_> = denied.into_iter().filter(|one| !present.contains(one)).collect();
         let lockout = self.denial_for(account, kind, &lost_attributes);
-        if lockout.as_deref() == Some(LOCKOUT) {
-            // The new tags cannot grant the identity anything now, but may keep others from changing it.
-            lost_attributes
-                .iter()
-                .for_each(|lost| attributes::set(&mut identity.tags, lost.trim_start_matches("Principal")));
-        }
         missing.extend(lockout.filter(|one| !present.contains(one)));
 
         // A second instance of a denial must outlast the removal of the first.
@@ -194,7 +192,7 @@ impl Filter {
         Ok(kept)
     }
 
-    /// A new name or tag can grant access as well as deny it, so the identity is denied the resources whose policies
+    /// A new name or path can grant access as well as deny it, so the identity is denied the resources whose policies
     /// may test it.
     fn denial_for(&self, account: AccountId, kind: ItemKind, lost_attributes: &[String]) -> Option<String> {
         if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::key_of(attribute))) {
@@ -205,7 +203,7 @@ impl Filter {
     }
 }
 
-/// Removes the denial that an identity has got for a lost name or tag. Returns whether it had one.
+/// Removes the denial that an identity has got for a lost name or path. Returns whether it had one.
 pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
     let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
     let lockouts = [LOCKOUT.into(), deny_other_accounts(account)];

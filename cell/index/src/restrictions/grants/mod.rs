@@ -2,12 +2,13 @@
 //! restrictions, so the two cannot disagree.
 
 mod identities;
+mod tags;
 
 pub use identities::{DENY_ALL, remove_lockout};
 
 use super::{
     Item, ItemKind,
-    attributes::{self, LATEST_VALUE, OF_RESOURCE},
+    attributes::{LATEST_VALUE, OF_RESOURCE},
     rules,
     statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -125,7 +126,11 @@ impl Filter {
             }
             ItemKind::KmsKey => {
                 let lacks_alias = self.lacks_alias(rows, account, &format::decode(&stored)?)?;
-                edit(&stored, |key| self.kms_key(key, lacks_alias))?
+                let lost_aliases = self.lost_aliases(rows, account, &format::decode(&stored)?)?;
+                edit(&stored, |key| {
+                    self.kms_key(key, lacks_alias);
+                    tags::save_aliases(&mut key.tags, lost_aliases);
+                })?
             }
             ItemKind::Queue if item.is_webhook() => {
                 if !self.is_current(&scope("queue"), DELIVERY.into()) {
@@ -300,15 +305,6 @@ impl Filter {
         }
     }
 
-    /// Gives a resource its latest tags.
-    fn tags(&mut self, scope: &str, tags: &mut Tags) {
-        let scope = format!("{scope}{OF_RESOURCE}");
-        tags.retain(|tag| self.is_current(&scope, attributes::of_resource(tag)));
-        for missing in self.missing_denials(&scope, tags.iter().map(attributes::of_resource).collect()) {
-            attributes::set(tags, &missing);
-        }
-    }
-
     /// The last value that an attribute was given, if that is not the `present` one.
     fn latest(&mut self, scope: &str, present: Option<String>) -> Option<String> {
         self.missing_denials(&format!("{scope}{LATEST_VALUE}"), Vec::from_iter(present)).pop()
@@ -365,7 +361,11 @@ impl Filter {
         }
 
         if !self.withdraws_all {
+            // A part that repeats a kept statement would outlast the removal of that statement.
+            let kept: Vec<_> =
+                document.statements.iter().map(|one| statements::parse(&statements::canonical(one))).collect();
             let parts = self.imposed.remainders(scope, &withdrawn).into_iter();
+            let parts = parts.filter(|part| !kept.iter().any(|other| statements::includes(other, part)));
             document.statements.extend(parts.filter_map(|part| match scope.strip_prefix("bucket ") {
                 Some(bucket) => statements::fit_to_bucket(part, bucket),
                 None => Some(part),
