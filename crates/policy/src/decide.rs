@@ -76,11 +76,11 @@ impl Decision {
 
 /// Decides about a request.
 pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    stricter(earlier::evaluate(request, |request| decide_once(request, policies)))
+    earlier::evaluate(request, |request| decide_once(request, policies), stricter)
 }
 
-fn stricter((current, earlier): (Decision, Option<Decision>)) -> Decision {
-    earlier.filter(|earlier| earlier.is_explicit_deny() || current.allowed && !earlier.allowed).unwrap_or(current)
+fn stricter(one: Decision, other: Decision) -> Decision {
+    if other.is_explicit_deny() || one.allowed && !other.allowed { other } else { one }
 }
 
 fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
@@ -120,20 +120,20 @@ fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
 /// Decides about a request for a key of KMS. Unlike a bucket, a key is closed to its own account, the root user included, unless its policy allows the
 /// request. A key policy that names the account leaves the decision to the account's own policies.
 pub fn decide_for_key(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    stricter(earlier::evaluate(request, |request| {
+    let decide = |request: &Request<'_>| {
         let decision = decide_once(request, policies);
         let is_granted =
             || policies.resource.is_some_and(|policy| find(request, None, policy, Effect::Allow).is_some());
         let is_denied = decision.is_explicit_deny();
         if is_denied || is_granted() { decision } else { decided(None, Reason::NotAllowedByResource) }
-    }))
+    };
+    earlier::evaluate(request, decide, stricter)
 }
 
 /// Decides whether the caller may assume a role. `resource` of the policies says whom the role trusts. A caller that it names only by the account
 /// needs a policy of its own too.
 pub fn may_assume(request: &Request<'_>, policies: Policies<'_>) -> bool {
-    let (current, earlier) = earlier::evaluate(request, |request| is_trusted(request, policies));
-    current && earlier != Some(false)
+    earlier::evaluate(request, |request| is_trusted(request, policies), bool::min)
 }
 
 fn is_trusted(request: &Request<'_>, policies: Policies<'_>) -> bool {

@@ -5,7 +5,7 @@ from support.disasters import lose
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, wait
 from support.identities import create_user
-from support.policies import allow, deny_if, policy, tags
+from support.policies import allow, deny_if, equal, policy, tags
 from support.sessions import assume, client, role, tenant
 
 pytestmark = [pytest.mark.release, one_cell]
@@ -119,3 +119,37 @@ def test_new_tag_of_a_user_grants_access_once_it_is_set_again(fleet, account):
     assert [outcome(user.s3.list_buckets), outcome(user.client("sqs").list_queues)] == [DENIED, OK]
     tag()
     wait("the access", user.s3.list_buckets)
+
+
+def test_earlier_values_of_two_rewinds_hold_and_are_guarded_like_the_tag(fleet, account):
+    def tag(value):
+        account.client("iam").tag_user(UserName="app", Tags=tags(kind=value))
+
+    guest = deny_if("s3:*", {"StringEquals": {"aws:PrincipalTag/kind": "guest"}})
+    user = create_user(account, "app", policy(allow(), guest, deny_if("iam:*", equal({"aws:TagKeys": "kind"}))))
+    lose(fleet, account, lambda: tag("guest"), "rewind")
+
+    lose(fleet, account, lambda: tag("staff"), "rewind")
+
+    assert outcome(user.s3.list_buckets) == DENIED
+    assert outcome(user.client("iam").untag_user, UserName="app", TagKeys=["bulkhead:earlier:kind"]) == DENIED
+
+
+def test_session_tag_overrides_both_values_of_a_role(fleet):
+    account = tenant(fleet, "data")
+    arn = role(account, allow(Condition={"StringEquals": {"aws:PrincipalTag/team": "red"}}))
+    sts = create_user(account, "app", policy(allow())).client("sts")
+
+    lose(fleet, account, lambda: account.iam.tag_role(RoleName=arn.split("/")[1], Tags=tags(team="red")), "rewind")
+
+    sessions = [assume(sts, arn, Tags=tags(**{key: "red"})) for key in ("team", "bulkhead:earlier:team")]
+    assert [outcome(client(account, keys).list_buckets) for keys in sessions] == [OK, DENIED]
+
+
+def test_bucket_with_acls_keeps_an_untested_tag(fleet, account):
+    account.s3.create_bucket(Bucket="data", ObjectOwnership="BucketOwnerPreferred")
+    account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level="open")})
+
+    lose(fleet, account, lambda: account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level="secret")}), "rewind")
+
+    assert {"Key": "level", "Value": "secret"} in account.s3.get_bucket_tagging(Bucket="data")["TagSet"]

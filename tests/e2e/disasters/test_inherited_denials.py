@@ -94,22 +94,6 @@ def test_former_member_does_not_get_a_later_denial_of_its_group(fleet, account, 
 
 @pytest.mark.release
 @one_cell
-def test_lockout_for_a_lost_tag_can_be_ended_after_the_tag_was_set_again(fleet, account, iam, user):
-    managed(iam, "tested", deny("*", Condition={"StringEquals": {"aws:PrincipalTag/team": "former"}}))
-
-    def tag():
-        iam.tag_user(UserName="app", Tags=[{"Key": "team", "Value": "new"}])
-
-    lose(fleet, account, tag, "rewind")
-    tag()
-    assert get(user) == DENIED
-    fleet.run("account", "timers", account.id, "--confirm", "--restore-access", "--yes")
-    assert "BulkheadRestrictions" not in iam.list_user_policies(UserName="app")["PolicyNames"]
-    wait("the access", lambda: get(user) == BODY)
-
-
-@pytest.mark.release
-@one_cell
 def test_denial_that_moved_to_a_new_policy_holds_after_a_rewind(fleet, account, iam, user):
     first = {"UserName": "app", "PolicyArn": managed(iam, "first", deny("s3:*"))}
     iam.attach_user_policy(**first)

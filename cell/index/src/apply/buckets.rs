@@ -158,6 +158,7 @@ pub(super) fn change(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
 
 fn merge_tags(draft: &mut Draft<'_>, id: BucketId, put: Tags, remove: &[String]) -> Decision<()> {
     let mut tags = draft.get(&keys::buckets::tags(id))?.unwrap_or_default().0;
+    let before = tags.len();
     tags.retain(|(key, _)| !remove.contains(key) && put.iter().all(|(other, _)| other != key));
     if draft.cell_format >= crate::format::V15 {
         let stated = || remove.iter().chain(put.iter().map(|(key, _)| key));
@@ -165,7 +166,8 @@ fn merge_tags(draft: &mut Draft<'_>, id: BucketId, put: Tags, remove: &[String])
     }
     tags.extend(put);
     let (count, max) = (tags.len() as u64, BUCKET_TAGS_MAX as u64);
-    if count > max {
+    // A recovery can add tags beyond the limit.
+    if count > max && tags.len() > before {
         return Err(Refusal::TooManyTags { tags: count, max }.into());
     }
     set_tags(draft, id, tags);

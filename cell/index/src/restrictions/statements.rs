@@ -183,11 +183,10 @@ fn names_delegates(named: &Value, statement: &Value) -> bool {
     !delegates.is_empty() && delegates.iter().all(|delegate| principals(named).any(|arn| delegate == arn))
 }
 
-/// Whether a statement or an ACL's grant may apply to another account than `owner`.
+/// Whether a statement may apply to another account than `owner`.
 pub fn is_for_others(grant: &str, owner: AccountId) -> bool {
     let principal = &parse(grant)[PRINCIPAL];
-    grant.starts_with("acl ")
-        || principal == "*"
+    principal == "*"
         || principal.get("CanonicalUser").is_some()
         || principals(principal).any(|name| !name.contains(&owner.to_string()))
 }

@@ -76,6 +76,11 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
     let mut added = BTreeMap::<_, Vec<_>>::new();
     for (subject, is_imposed) in changes {
         record.set(subject.clone(), *is_imposed, now);
+        if let (Subject::Denial { scope, what }, false) = (subject, is_imposed)
+            && scope.ends_with(OF_RESOURCE)
+        {
+            record.lift(Subject::Hint { scope: scope.clone(), what: what.clone() });
+        }
         if let (Subject::Grant { scope, what }, false) = (subject, is_imposed) {
             added.entry(scope).or_default().push((what, parse(what)));
         }

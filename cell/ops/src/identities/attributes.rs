@@ -4,7 +4,7 @@ use super::{IdentityError, check_name, check_tags};
 use crate::OpError;
 use bulkhead_cell_index::{date::document_date, version::Tags};
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, TagOf, Values};
+use bulkhead_policy::{Key, TagOf, Values, earlier};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{borrow::Cow, collections::HashSet};
@@ -43,7 +43,10 @@ impl Values for Attributes {
         match key {
             Key::Tag(TagOf::Principal, wanted) => {
                 let is_wanted = |(key, _): &&(String, String)| key.to_lowercase() == *wanted;
-                match self.session.tags.iter().find(is_wanted) {
+                // A session tag overrides the earlier values of the role's tag too.
+                let original = earlier::original(wanted);
+                match self.session.tags.iter().find(|(key, _)| key.to_lowercase() == original.unwrap_or(wanted)) {
+                    Some(_) if original.is_some() => Vec::new(),
                     Some((_, value)) => vec![value.into()],
                     None => self.tags.iter().filter(is_wanted).map(|(_, value)| value.into()).collect(),
                 }

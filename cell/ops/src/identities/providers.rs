@@ -57,7 +57,7 @@ impl Edit<'_> {
             return Err(IdentityError::LimitExceeded { what, max: IDENTITY_PROVIDERS_MAX }.into());
         }
         let provider = IdentityProvider { issuer: issuer.to_owned(), clients, thumbprints, tags, created: self.time };
-        check(&provider)?;
+        check(&provider, IDENTITY_TAGS_MAX)?;
         self.put_provider(provider.clone());
         Ok(provider)
     }
@@ -70,7 +70,7 @@ impl Edit<'_> {
         let before = self.provider(arn)?;
         let mut provider = before.clone();
         change(&mut provider);
-        check(&provider)?;
+        check(&provider, IDENTITY_TAGS_MAX.max(before.tags.len()))?;
         if provider != before || restrictions::lacks_changes(self.view.reader(), self.account)? {
             self.put_provider(provider);
         }
@@ -110,12 +110,12 @@ fn check_url(issuer: &str) -> Result<(), OpError> {
 
 /// # Errors
 /// `LimitExceeded`, `Invalid`
-fn check(provider: &IdentityProvider) -> Result<(), OpError> {
+fn check(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
     let IdentityProvider { clients, thumbprints, tags, .. } = provider;
     for (what, found, max) in [
         ("ClientIdsPerOpenIdConnectProvider", clients.len(), PROVIDER_CLIENTS_MAX),
         ("ThumbprintsPerOpenIdConnectProvider", thumbprints.len(), PROVIDER_THUMBPRINTS_MAX),
-        ("TagsPerOpenIdConnectProvider", tags.len(), IDENTITY_TAGS_MAX),
+        ("TagsPerOpenIdConnectProvider", tags.len(), tags_max),
     ] {
         if found > max {
             return Err(IdentityError::LimitExceeded { what, max }.into());

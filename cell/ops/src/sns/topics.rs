@@ -184,9 +184,10 @@ impl Topics<'_> {
 }
 
 fn add_tags(topic: &mut Topic, tags: &Tags) -> Result<(), OpError> {
+    let before = topic.tags.clone();
     identities::merge_tags(&mut topic.tags, tags.clone());
     topic.tags.sort();
-    identities::check_tags(&Tags::new(), &topic.tags).map_err(|error| match error {
+    identities::check_tags(&before, &topic.tags).map_err(|error| match error {
         OpError::Identity(why @ IdentityError::LimitExceeded { .. }) => {
             OpError::Messaging { code: "TagLimitExceeded", message: why.to_string() }
         }

@@ -153,8 +153,9 @@ fn tag(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
             return Err(invalid(format!("The tag {key:?} has a control character or the reserved prefix aws:.")));
         }
     }
+    let before = queue.tags.clone();
     merge_tags(&mut queue.tags, tags.clone());
-    check_tags(&Tags::new(), &queue.tags).map_err(|why| invalid(why.to_string()))
+    check_tags(&before, &queue.tags).map_err(|why| invalid(why.to_string()))
 }
 
 /// Policies are compared as JSON, so their formatting does not matter.

@@ -127,7 +127,7 @@ impl Action {
             On::Users => vec![arn_of_all(form, edit, User)],
             On::Groups => vec![arn_of_all(form, edit, Group)],
             On::Roles => vec![arn_of_all(form, edit, Role)],
-            On::Key => vec![arn_of_holder(form, edit)?],
+            On::Key => arns_of_holder(form, edit)?,
             On::Policy => managed::arns_of(form, edit)?,
             On::Provider => providers::arns_of(form, edit)?,
             On::FederatedUser => vec![federation::user(form, edit)?.arn()],
@@ -151,8 +151,8 @@ fn arns_of(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<Vec<Strin
         new.push(name);
     }
     let renamed = new.into_iter().map(|new| arn(new_path.unwrap_or(path), new));
-    let later = found.iter().flat_map(|found| &found.tags).filter(|(key, _)| key == LATER_NAME);
-    Ok([arn(path, name)].into_iter().chain(renamed).chain(later.map(|(_, name)| arn(path, name))).collect())
+    let later = found.as_ref().and_then(|found| later_name(&found.tags));
+    Ok([arn(path, name)].into_iter().chain(renamed).chain(later.map(|name| arn(path, name))).collect())
 }
 
 /// All users, groups or roles below the path in question, as in `arn:aws:iam::123456789012:user/`.
@@ -161,11 +161,19 @@ fn arn_of_all(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> String {
 }
 
 /// The holder of the access key in question. Only who may see all users learns that there is no such key.
-fn arn_of_holder(form: &Form, edit: &Edit<'_>) -> Result<String, OpError> {
-    let Ok((holder, _)) = edit.last_used(form.need("AccessKeyId")?) else { return Ok(arn_of_all(form, edit, User)) };
-    let Some(user) = holder else { return Ok(Signer::Root(edit.account).arn()) };
+fn arns_of_holder(form: &Form, edit: &Edit<'_>) -> Result<Vec<String>, OpError> {
+    let Ok((holder, _)) = edit.last_used(form.need("AccessKeyId")?) else {
+        return Ok(vec![arn_of_all(form, edit, User)]);
+    };
+    let Some(user) = holder else { return Ok(vec![Signer::Root(edit.account).arn()]) };
     let user = edit.identity(User, &user)?;
-    Ok(write::arn(edit.account, write::kind_name(User), &user.path, &user.name))
+    let names = [user.name.as_str()].into_iter().chain(later_name(&user.tags));
+    Ok(names.map(|name| write::arn(edit.account, write::kind_name(User), &user.path, name)).collect())
+}
+
+/// The name that a recovery has taken from an identity.
+fn later_name(tags: &[(String, String)]) -> Option<&str> {
+    tags.iter().find(|(key, _)| key == LATER_NAME).map(|(_, name)| name.as_str())
 }
 
 pub fn nothing() -> Outcome {

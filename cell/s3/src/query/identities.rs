@@ -122,7 +122,7 @@ pub fn untag(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
 
 /// Whether setting or removing the tag `key` replaces the `stored` one.
 fn replaces(key: &str, stored: &str) -> bool {
-    is_same_key(key, stored) || is_same_key(key, stored.trim_start_matches(bulkhead_policy::earlier::PREFIX))
+    is_same_key(key, stored) || bulkhead_policy::earlier::original(stored).is_some_and(|other| is_same_key(key, other))
 }
 
 pub fn list_tags(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {

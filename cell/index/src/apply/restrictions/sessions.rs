@@ -11,13 +11,14 @@ use crate::{
         Row, identities,
         restrictions::{paused, unreported},
     },
-    restrictions::{self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, revocations::Revocation, undue},
+    restrictions::{
+        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, revocations::Revocation, undue,
+    },
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Entry, Restrictions, Subject},
 };
-use bulkhead_policy::earlier;
 use bulkhead_replica::StoreError;
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -28,6 +29,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     let own = restrictions::of(draft.view(), account)?;
     let mut issuers = restricted_roles_and_providers(draft)?;
     issuers.extend(repeated(&own, new, Revocation::Trust));
+    issuers.extend(retagged_roles(draft, account, &own, new)?);
 
     let scopes = repeated(&own, new, Revocation::Other);
     if scopes.iter().any(|scope| scope.starts_with("provider ")) {
@@ -143,10 +145,33 @@ fn repeated(own: &Restrictions, new: &Restrictions, kind: Revocation) -> BTreeSe
         .collect()
 }
 
+/// The roles with a late change of a tag by which a policy may permit assuming them.
+fn retagged_roles(
+    draft: &Draft<'_>,
+    account: AccountId,
+    own: &Restrictions,
+    new: &Restrictions,
+) -> Result<Vec<String>, StoreError> {
+    let since = first_marker(new, Revocation::Other);
+    let repeated = own.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed > since));
+
+    let mut changes = Vec::new();
+    for (subject, _) in new.entries().chain(repeated) {
+        if let Some((key, (_, id))) = attributes::key(subject, attributes::OF_RESOURCE).zip(Revocation::of(subject))
+            && id.starts_with(ROLE_ID_PREFIX)
+        {
+            changes.push((id.to_owned(), format!("resource{key}")));
+        }
+    }
+
+    let untested = untested_keys(draft, account, changes.iter().map(|(_, key)| key.clone()).collect())?;
+    Ok(changes.into_iter().filter(|(_, key)| !untested.contains(key)).map(|(id, _)| id).collect())
+}
+
 fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>, StoreError> {
     let mut issuers = BTreeSet::new();
     for ((family, key), value) in draft.writes() {
-        let Some(ItemRow { account, item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
+        let Some(ItemRow { item, .. }) = ItemRow::at(draft, *family, key)? else { continue };
         if item.kind == ItemKind::Provider {
             issuers.insert(WEB_SESSIONS.into());
         } else if matches!(item.kind, ItemKind::Role | ItemKind::Policy) {
@@ -158,11 +183,7 @@ fn restricted_roles_and_providers(draft: &Draft<'_>) -> Result<BTreeSet<String>,
         {
             let before: Identity = format::decode(&before)?;
             let after: Identity = format::decode(after)?;
-            // A policy may permit assuming the role by its tags.
-            let added = after.tags.iter().filter(|tag| !before.tags.contains(tag));
-            let keys = added.map(|(key, _)| format!("resourcetag/{}", key.trim_start_matches(earlier::PREFIX)));
-            let keys: BTreeSet<_> = keys.map(|key| key.to_ascii_lowercase()).collect();
-            if before.role != after.role || untested_keys(draft, account, keys.clone())? != keys {
+            if before.role != after.role {
                 issuers.insert(after.id);
             }
         }

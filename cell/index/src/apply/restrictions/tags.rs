@@ -3,8 +3,10 @@
 
 use super::{rows::ItemRow, untested_keys};
 use crate::{
+    access::{BucketAccess, Ownership},
     apply::draft::Draft,
     encryption::NamedKeyId,
+    format,
     restrictions::{
         self, Item, ItemKind,
         attributes::{self, OF_RESOURCE},
@@ -37,8 +39,9 @@ pub(super) fn demote_labels(
         labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
     }
 
+    let labels = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels)?;
     changes.retain_mut(|(subject, is_imposed)| {
-        if !*is_imposed || condition_key(subject).is_none_or(|key| !labels.contains(&key)) {
+        if !*is_imposed || !labels.contains(subject) {
             return true;
         }
         let Subject::Denial { scope, what } = subject.clone() else { return false };
@@ -66,7 +69,7 @@ pub(super) fn select_labels<'s>(
     Ok(labels)
 }
 
-/// Whether the policy or ACL of a resource grants something to another account.
+/// Whether the policy of a resource grants something to another account, or ACLs could.
 fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str) -> Result<bool, StoreError> {
     let item = match resource.split_once(' ') {
         Some(("bucket", name)) => Some(Item::new(ItemKind::BucketAccess, name)),
@@ -77,8 +80,15 @@ fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str) -> Result<bo
     };
     let Some(row) = item.map(|item| ItemRow::of(draft, account, item)).transpose()?.flatten() else { return Ok(false) };
 
+    let Some(value) = draft.now(row.family, &row.key)? else { return Ok(false) };
+    if row.item.kind == ItemKind::BucketAccess
+        && format::decode::<BucketAccess>(&value)?.ownership != Ownership::Enforced
+    {
+        return Ok(true);
+    }
+
     let mut grants = Filter::default();
-    grants.apply(draft, account, &row.item, draft.now(row.family, &row.key)?)?;
+    grants.apply(draft, account, &row.item, Some(value))?;
     Ok(grants
         .seen
         .iter()

@@ -272,6 +272,7 @@ fn changed_grants<'r>(
             // Its denials must still apply if it comes back.
             let mut topic = Filter::default();
             topic.apply(&unchanged, *account, item, old)?;
+            deleted.seen.extend(topic.seen.extract_if(.., attributes::is_tag));
             before.seen.extend(topic.seen.into_iter().filter(|subject| matches!(subject, Subject::Grant { .. })));
             continue;
         }
@@ -373,7 +374,7 @@ fn inherited_denials(draft: &Draft<'_>, account: AccountId) -> Result<Vec<(Subje
     Ok(withdrawals::between(&before.seen, &after.seen))
 }
 
-/// A new bucket or queue lacks the grants of a deleted one with its name, which must not come back in its place.
+/// A new resource lacks the grants of a deleted one with its name, which must not come back in its place.
 fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Changes) -> Result<(), StoreError> {
     let mut created = Vec::new();
     for ((family, key), value) in draft.writes() {
@@ -385,9 +386,10 @@ fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Ch
             created.push((format::decode::<Bucket>(bucket)?.owner, format!("bucket {}", buckets::name(&key[1..])?)));
         }
     }
-    for row in rows.iter().filter(|row| row.item.kind == ItemKind::Queue) {
+    for row in rows.iter().filter(|row| matches!(row.item.kind, ItemKind::Queue | ItemKind::Topic)) {
         if draft.stored(row.family, &row.key)?.is_none() {
-            created.push((row.account, format!("queue {}", String::from_utf8_lossy(&row.item.name))));
+            let kind = if row.item.kind == ItemKind::Queue { "queue" } else { "topic" };
+            created.push((row.account, format!("{kind} {}", String::from_utf8_lossy(&row.item.name))));
         }
     }
 

@@ -28,9 +28,8 @@ impl Filter {
 
         let after = tags.clone();
         for (key, _) in before.iter().chain(&after).filter(|(key, _)| get(&before, key) != get(&after, key)) {
-            let saved = format!("{}{key}", earlier::PREFIX);
-            if !is_saved(key) && get(tags, &saved).is_none() {
-                set(tags, &saved, get(&before, key).unwrap_or(earlier::ABSENT));
+            if !is_saved(key) && key != LATER_NAME {
+                save(tags, key, get(&before, key).unwrap_or(earlier::ABSENT));
             }
         }
     }
@@ -53,6 +52,13 @@ impl Filter {
     }
 }
 
+/// If all places are taken, the value replaces the last one.
+fn save(tags: &mut Tags, key: &str, value: &str) {
+    let [places @ .., last] = earlier::PREFIXES.map(|prefix| format!("{prefix}{key}"));
+    let place = places.into_iter().find(|place| get(tags, place).is_none_or(|saved| saved == value));
+    set(tags, &place.unwrap_or(last), value);
+}
+
 pub(super) fn save_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
     if !aliases.is_empty() {
         aliases.extend(get(tags, earlier::ALIASES).map(String::from));
@@ -69,7 +75,7 @@ fn get<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
     tags.iter().find(|(other, _)| other == key).map(|(_, value)| value.as_str())
 }
 
-/// Whether a recovery has added the tag. Changes of such tags are not recorded.
+/// Whether the tag holds an earlier value. Changes of such tags are not recorded.
 fn is_saved(key: &str) -> bool {
-    key.starts_with(earlier::PREFIX) || [earlier::ALIASES, LATER_NAME].contains(&key)
+    earlier::original(key).is_some() || key == earlier::ALIASES
 }

@@ -28,13 +28,7 @@ use std::time::Duration;
 
 pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
     match command {
-        StandbyCommand::SetRegions { account: id, regions } => {
-            let account = set.require_account(id)?;
-            // The version shows whether the directory is behind the account's cell.
-            let settings_version =
-                account.settings_version + u64::from(set.format >= V13 && regions != account.regions);
-            set.put_account(id, &Account { regions, settings_version, ..account })?;
-        }
+        StandbyCommand::SetRegions { account, regions } => return set_regions(set, account, regions),
         StandbyCommand::AddStandby { account, cell, seen, holds } => {
             let is_full = super::read::count(set.view)? >= STANDBYS_MAX_V11;
             return add(set, account, cell, (seen, holds), is_full);
@@ -99,6 +93,14 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
             note(set, (account, &from, epoch), |_, record| record.unsent = Some((changes, why)))?;
         }
     }
+    Ok(Done::Ok)
+}
+
+fn set_regions(set: &mut ChangeSet<'_>, id: AccountId, regions: Vec<String>) -> Decision {
+    let account = set.require_account(id)?;
+    // The version shows whether the directory is behind the account's cell.
+    let settings_version = account.settings_version + u64::from(set.format >= V13 && regions != account.regions);
+    set.put_account(id, &Account { regions, settings_version, ..account })?;
     Ok(Done::Ok)
 }
 
