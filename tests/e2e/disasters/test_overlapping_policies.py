@@ -1,6 +1,7 @@
-"""A user has two inline policies that overlap, and each cell of a failover changes one of them."""
+"""A statement is removed while another one covers it."""
 
 import pytest
+from support.disasters import lose
 from support.errors import DENIED, outcome
 from support.fleet import one_cell, wait
 from support.identities import create_user
@@ -38,3 +39,18 @@ def test_unsent_second_denial_outlasts_the_first(fleet, account):
     iam.delete_user_policy(UserName="app", PolicyName="temporary")
 
     assert outcome(user.s3.list_buckets) == DENIED
+
+
+def test_statement_that_was_widened_twice_and_removed_stays_removed(fleet, account):
+    iam = account.client("iam")
+    create_user(account, "app", policy(allow("s3:*", "arn:aws:s3:::data/home/${aws:username}/*")))
+
+    def widen_and_remove():
+        for bucket in ("data", "*"):
+            wider = policy(allow("s3:*", f"arn:aws:s3:::{bucket}/home/*"))
+            iam.put_user_policy(UserName="app", PolicyName="own", PolicyDocument=wider)
+        iam.delete_user_policy(UserName="app", PolicyName="own")
+
+    lose(fleet, account, widen_and_remove, "rewind")
+
+    assert iam.list_user_policies(UserName="app")["PolicyNames"] == []

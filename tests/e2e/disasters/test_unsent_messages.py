@@ -8,7 +8,7 @@ import pytest
 from support.disasters import fetch_restrictions
 from support.fleet import one_cell, wait
 from support.outside import Outside
-from support.unsent import fail_over_without
+from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without
 
 pytestmark = [pytest.mark.release, one_cell]
 RETENTION_SECONDS = 60
@@ -99,3 +99,23 @@ def test_failover_neither_shortens_retention_nor_resumes_a_removed_redrive_polic
 
     after = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(before))["Attributes"]
     assert after == {"MessageRetentionPeriod": "86400"}
+
+
+def test_message_that_went_to_a_removed_dead_letter_queue_returns(fleet, account):
+    sqs = account.client("sqs")
+    dead = sqs.create_queue(QueueName="dead")["QueueUrl"]
+    redrive = {"deadLetterTargetArn": f"arn:aws:sqs:us-east-1:{account.id}:dead", "maxReceiveCount": 1}
+    jobs = sqs.create_queue(QueueName="jobs", Attributes={"RedrivePolicy": json.dumps(redrive)})["QueueUrl"]
+    sqs.send_message(QueueUrl=jobs, MessageBody="job")
+    fleet.standby(account)
+
+    def peek(url):
+        return sqs.receive_message(QueueUrl=url, VisibilityTimeout=0).get("Messages")
+
+    fail_over_unnoticed(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=jobs, Attributes={"RedrivePolicy": ""}))
+    wait("the dead letter", lambda: not peek(jobs) and peek(dead))
+    sqs.purge_queue(QueueUrl=dead)
+
+    bring_back_first_cell(fleet)
+
+    assert peek(jobs)

@@ -17,6 +17,7 @@ pub const LATEST_VALUE: &str = ":latest";
 pub const SESSION_DURATION: &str = ":duration";
 pub const VERSIONING: &str = " versioning:latest";
 pub const MESSAGE_RETENTION: &str = " retention:latest";
+pub const DEAD_LETTERS: &str = " dead letters:latest";
 pub const LIFECYCLE: &str = " lifecycle:latest";
 pub const CUSTOMER_KEYS: &str = " SSE-C:latest";
 pub const UNDO_DAYS: &str = "undo days:latest";

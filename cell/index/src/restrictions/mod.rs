@@ -75,8 +75,16 @@ impl StoredRestriction {
     /// Whether a cell that lacks this entry may drop versions or messages that it should have kept, by itself or at the
     /// request of somebody who has lost access.
     pub fn affects_retention(&self) -> bool {
-        let settings = [attributes::VERSIONING, attributes::LIFECYCLE, attributes::MESSAGE_RETENTION];
+        let settings = [
+            attributes::VERSIONING,
+            attributes::LIFECYCLE,
+            attributes::OBJECT_LOCK,
+            attributes::CUSTOMER_KEYS,
+            attributes::MESSAGE_RETENTION,
+            attributes::DEAD_LETTERS,
+        ];
         revocations::Revocation::of(&self.subject).is_some() && !self.entry.is_lifted
+            || matches!(&self.subject, Subject::Grant { what, .. } if what.starts_with("dead letters "))
             || settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }

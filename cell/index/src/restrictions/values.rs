@@ -99,16 +99,40 @@ pub fn all_values(one: &Value, other: &Value) -> Value {
     items(one).iter().chain(added).cloned().collect()
 }
 
-/// Whether the pattern `wide` evidently matches everything that `narrow` does.
+/// Whether the pattern `wide` evidently matches everything that `narrow` does. This relation must be transitive, because
+/// widening a statement is not recorded.
 pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
-    if wide.contains(VARIABLE) || narrow.contains(VARIABLE) {
-        return wide == narrow || wide.strip_suffix('*').is_some_and(|prefix| narrow.starts_with(prefix));
+    if wide == narrow || !wide.contains(['*', '?']) {
+        return wide == narrow;
     }
 
-    let Some((first, rest)) = wide.split_once('*') else { return wide == narrow };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(inner) = narrow.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
-    middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+    let covers = |part: &[&str], tokens: &[&str]| {
+        let is_character = |token: &str| token != "*" && !token.starts_with(VARIABLE);
+        part.len() == tokens.len()
+            && part.iter().zip(tokens).all(|(own, other)| own == other || *own == "?" && is_character(other))
+    };
+    let [wide, narrow] = [wide, narrow].map(tokens);
+    let parts: Vec<_> = wide.split(|token| *token == "*").collect();
+    let [first, middle @ .., last] = &parts[..] else { return covers(&wide, &narrow) };
+
+    let Some(end) = narrow.len().checked_sub(last.len()).filter(|end| *end >= first.len()) else { return false };
+    let rest = middle.iter().filter(|part| !part.is_empty()).try_fold(&narrow[first.len()..end], |rest, part| {
+        let start = rest.windows(part.len()).position(|window| covers(part, window))?;
+        Some(&rest[start + part.len()..])
+    });
+    rest.is_some() && covers(first, &narrow[..first.len()]) && covers(last, &narrow[end..])
+}
+
+/// Splits a pattern into its variables and characters.
+fn tokens(mut pattern: &str) -> Vec<&str> {
+    let mut tokens = Vec::new();
+    while let Some(first) = pattern.chars().next() {
+        let brace = pattern.starts_with(VARIABLE).then(|| pattern.find('}')).flatten();
+        let (token, rest) = pattern.split_at(brace.map_or(first.len_utf8(), |at| at + 1));
+        tokens.push(token);
+        pattern = rest;
+    }
+    tokens
 }
 
 /// Whether no pattern in `excluded` can match anything that `value` matches.

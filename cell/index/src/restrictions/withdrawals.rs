@@ -354,6 +354,9 @@ mod tests {
             (json!({ "NotAction": "iam:*" }), json!({ "NotAction": ["iam:*", "kms:*"] })),
             (json!({ "NotAction": "iam:*" }), json!({ "Action": "s3:*" })),
             (json!({ "Resource": "data/*.csv" }), json!({ "Resource": "data/new/*.csv" })),
+            (json!({ "Resource": "*/home/*" }), json!({ "Resource": "data/home/${aws:username}/*" })),
+            (json!({ "Resource": "*/${aws:username}/*" }), json!({ "Resource": "data/${aws:username}/*" })),
+            (json!({ "Resource": "202?/*" }), json!({ "Resource": "2026/*" })),
         ] {
             assert!(!includes(&narrow, &wide), "{narrow} includes {wide}");
             assert_common_part(&wide, &narrow, &narrow);

@@ -164,6 +164,11 @@ fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, buck
     }
     if allows_customer_keys == Some(false) {
         buckets::change(draft, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
+
+        // Objects may have been encrypted with an unknown key meanwhile.
+        if was_serving && bucket.encryption.allows_customer_keys {
+            objects::pause(draft, bucket.owner, vec![Item::new(ItemKind::ObjectProtection, name)])?;
+        }
     }
     Ok(())
 }

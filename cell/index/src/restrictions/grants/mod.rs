@@ -8,7 +8,7 @@ pub use identities::{DENY_ALL, remove_lockout};
 
 use super::{
     Item, ItemKind,
-    attributes::{LATEST_VALUE, OF_RESOURCE},
+    attributes::{DEAD_LETTERS, LATEST_VALUE, OF_RESOURCE},
     rules,
     statements::{self, Document},
     withdrawals::{ANY_STATEMENT, Withdrawals},
@@ -288,6 +288,10 @@ impl Filter {
     }
 
     fn dead_letters(&mut self, scope: &str, queue: &mut Queue) {
+        if let Some(to) = &queue.dead_letters {
+            // This only tells that a cell with another setting may drop messages.
+            self.seen.insert(Subject::Denial { scope: format!("{scope}{DEAD_LETTERS}"), what: digest(to) });
+        }
         if queue.dead_letters.take_if(|to| !self.is_current(scope, format!("dead letters {}", to.queue))).is_some() {
             queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
         }
