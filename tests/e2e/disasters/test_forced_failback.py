@@ -70,3 +70,18 @@ def test_tagging_a_queue_does_not_withdraw_its_unsent_policy(fleet, account):
     force_failback(fleet, account)
 
     assert outcome(user.client("sqs").receive_message, QueueUrl=url) == OK
+
+
+def test_inline_policy_overrides_only_the_unsent_one_with_its_name(fleet, account):
+    def put(user, name, action):
+        account.client("iam").put_user_policy(UserName=user, PolicyName=name, PolicyDocument=policy(allow(action)))
+
+    users = {name: create_user(account, name) for name in ("same", "other")}
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: [put(name, "same", "s3:*") for name in users])
+    for name in users:
+        put(name, name, "sqs:*")
+
+    force_failback(fleet, account)
+
+    assert [outcome(user.s3.list_buckets) for user in users.values()] == [DENIED, OK]

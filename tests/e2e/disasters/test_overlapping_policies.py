@@ -54,3 +54,18 @@ def test_statement_that_was_widened_twice_and_removed_stays_removed(fleet, accou
     lose(fleet, account, widen_and_remove, "rewind")
 
     assert iam.list_user_policies(UserName="app")["PolicyNames"] == []
+
+
+def test_temporary_denial_does_not_cancel_an_unsent_one(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app", policy(allow()))
+    denial = {"UserName": "app", "PolicyDocument": policy(deny("s3:*"))}
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: iam.put_user_policy(PolicyName="permanent", **denial))
+    iam.put_user_policy(PolicyName="temporary", **denial)
+    iam.delete_user_policy(UserName="app", PolicyName="temporary")
+
+    bring_back_first_cell(fleet)
+
+    assert "BulkheadRestrictions" in iam.list_user_policies(UserName="app")["PolicyNames"]
+    wait("the denial", lambda: outcome(user.s3.list_buckets) == DENIED)

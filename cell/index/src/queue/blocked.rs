@@ -1,8 +1,10 @@
 //! The buckets and topics that have lost their permission to send to a queue or topic.
 //!
-//! `apply` evaluates no policies, so the call that changes a policy stores this list among the attributes.
+//! Deliveries evaluate no policies, so the call that changes a policy stores this list among the attributes.
 
 use crate::version::Tags;
+use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_policy::{Caller, Decision, Key, Notifier, Policies, Policy, Request, TagOf, ValueList};
 
 pub const ATTRIBUTE: &str = "BulkheadBlockedSources";
 
@@ -26,5 +28,36 @@ pub fn set(attributes: &mut Tags, sources: &[String]) {
     attributes.retain(|(name, _)| name != ATTRIBUTE);
     if !sources.is_empty() {
         attributes.push((ATTRIBUTE.to_owned(), sources.join(" ")));
+    }
+}
+
+/// A bucket or topic that sends messages to a queue or topic. Both are given by their ARNs.
+pub struct Delivery<'d> {
+    pub owner: AccountId,
+    pub source: &'d str,
+    pub destination: &'d str,
+    /// The tags of the destination.
+    pub tags: &'d [(String, String)],
+}
+
+impl Delivery<'_> {
+    pub fn decide(&self, service: Notifier, policy: Option<&Policy>, now: Timestamp) -> Decision {
+        let Self { owner, source, destination, tags } = *self;
+        let values = &ValueList::default()
+            .with_tags(TagOf::Resource, tags)
+            .with(&Key::GlobalResourceAccount, [owner])
+            .with(&Key::SourceArn, [source])
+            .with(&Key::SourceAccount, [owner])
+            .with(&Key::SourceOwner, [owner])
+            .with(&Key::PrincipalServiceName, [service.name()])
+            .with(&Key::PrincipalServiceNamesList, [service.name()])
+            .with(&Key::PrincipalIsAwsService, [true])
+            .with(&Key::SecureTransport, [true])
+            .with(&Key::CurrentTime, [now.seconds()])
+            .with(&Key::EpochTime, [now.seconds()]);
+
+        let action = if destination.starts_with("arn:aws:sqs:") { "sqs:SendMessage" } else { "sns:Publish" };
+        let request = Request { caller: &Caller::Service(owner), action, resource: destination, owner, values };
+        bulkhead_policy::decide(&request, Policies { identity: &[], session: None, resource: policy })
     }
 }

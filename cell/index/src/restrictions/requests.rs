@@ -5,9 +5,10 @@
 
 use super::{
     attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
-    statements::ANY,
-    withdrawals::ANY_STATEMENT,
+    statements::{self, ANY, Document},
+    withdrawals::{ANY_STATEMENT, remainder},
 };
+use crate::identity::Identity;
 use bulkhead_model::restrictions::{Restrictions, Subject};
 
 /// The scope of the entries that say which attributes session policies test. Those policies are not stored.
@@ -41,6 +42,19 @@ pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
     vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
 }
 
+/// Withdraws those statements of one inline policy that the identity does not have after the request.
+pub fn inline_policy_changed(identity: &Identity, name: &str) -> Vec<Subject> {
+    let scope = inline_scope(&identity.id, name);
+    let all = identity.policies.iter().flat_map(|policy| Document::parse(&policy.document).statements);
+    let kept = all.filter(|one| !statements::is_denial(one));
+    let kept = kept.map(|one| remainder(&scope, ANY_STATEMENT, &statements::canonical(&one)));
+    kept.chain([Subject::Grant { scope: scope.clone(), what: ANY_STATEMENT.into() }]).collect()
+}
+
+pub(super) fn inline_scope(id: &str, name: &str) -> String {
+    format!("{id} inline/{name}")
+}
+
 pub fn session_duration_set(role_id: &str, seconds: u32) -> Vec<Subject> {
     vec![Subject::Denial { scope: format!("{role_id}{SESSION_DURATION}"), what: seconds.to_string() }]
 }
@@ -51,7 +65,7 @@ pub fn deleted(resource: &str) -> Vec<Subject> {
 }
 
 pub fn session_issued(policy: &str) -> Vec<Subject> {
-    let text = super::statements::parse(policy).to_string().to_ascii_lowercase();
+    let text = statements::parse(policy).to_string().to_ascii_lowercase();
     let tested = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
     tested.map(|(_, prefix)| Subject::Denial { scope: SESSION_POLICIES.into(), what: prefix.into() }).collect()
 }

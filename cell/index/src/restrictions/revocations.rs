@@ -4,7 +4,8 @@
 //! arrives, and shows that the access has worked for too long.
 
 use super::{
-    attributes::{OF_PRINCIPAL, OF_RESOURCE},
+    attributes::{LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE},
+    grants::{digest, is_key_deletion},
     statements,
     texts::REFERENCE,
     withdrawals::ANY_STATEMENT,
@@ -17,8 +18,8 @@ use std::collections::BTreeSet;
 
 /// The end of the scope of a role's trust policy.
 pub const TRUST: &str = " trust";
-/// Precedes the id in the scope of a disabled key's own markers.
-const DISABLED_KEY: &str = "disabled ";
+/// The end of the scope of the hints that tell in which epochs a key was disabled or a denial was added.
+const EPOCHS: &str = ":epochs";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Revocation {
@@ -73,24 +74,38 @@ pub fn mark(record: &mut Restrictions, changes: &[(Subject, bool)], epoch: Epoch
     let kinds: BTreeSet<_> = imposed.filter_map(|(subject, _)| Some(Revocation::of(subject)?.0)).collect();
     kinds.into_iter().for_each(|kind| record.impose(kind.marker(epoch), now));
 
+    let mut lifted = BTreeSet::new();
     for (subject, is_imposed) in changes {
-        let Subject::DisabledKey(key) = subject else { continue };
-        if *is_imposed {
-            record.impose(Subject::Denial { scope: format!("{DISABLED_KEY}{key}"), what: epoch.0.to_string() }, now);
-        } else {
-            let known: Vec<_> =
-                record.imposed().filter(|one| marked_key(one).as_ref() == Some(subject)).cloned().collect();
-            known.into_iter().for_each(|marker| record.lift(marker));
+        let Some(scope) = scope_of_epochs(subject) else { continue };
+        if record.is_imposed(subject) == Some(false) {
+            lifted.insert(scope);
+        } else if *is_imposed {
+            record.impose(Subject::Hint { scope, what: epoch.0.to_string() }, now);
         }
     }
+
+    let is_lifted = |hint: &&Subject| matches!(hint, Subject::Hint { scope, .. } if lifted.contains(scope));
+    let known: Vec<_> = record.imposed().filter(is_lifted).cloned().collect();
+    known.into_iter().for_each(|hint| record.lift(hint));
 }
 
-/// The keys that one cell has disabled, and another has enabled without knowing that.
-pub fn enabled_unknowingly(all: &Restrictions) -> Vec<Subject> {
-    all.imposed().filter_map(marked_key).filter(|key| all.is_imposed(key) == Some(false)).collect()
+/// The restrictions that one cell has imposed, and another has imposed and lifted without knowing that.
+pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
+    let mut in_force = BTreeSet::new();
+    for subject in all.imposed() {
+        if let Subject::Hint { scope, .. } = subject {
+            in_force.insert(scope);
+        }
+    }
+
+    let lifted = all.entries().filter(|(_, entry)| entry.is_lifted).map(|(subject, _)| subject);
+    lifted.filter(|subject| scope_of_epochs(subject).is_some_and(|scope| in_force.contains(&scope))).cloned().collect()
 }
 
-fn marked_key(marker: &Subject) -> Option<Subject> {
-    let Subject::Denial { scope, .. } = marker else { return None };
-    scope.strip_prefix(DISABLED_KEY)?.parse().ok().map(Subject::DisabledKey)
+/// `None` unless the subject is a disabled key, a `Deny` statement or a block, whose text is empty.
+fn scope_of_epochs(subject: &Subject) -> Option<String> {
+    let is_denial = |what: &str| what.is_empty() || what.starts_with('{') || what.starts_with(REFERENCE);
+    let is_marked = matches!(subject, Subject::DisabledKey(_))
+        || matches!(subject, Subject::Denial { scope, what } if is_denial(what) && !scope.ends_with(LATEST_VALUE));
+    (is_marked && !is_key_deletion(subject)).then(|| digest(subject) + EPOCHS)
 }

@@ -132,7 +132,7 @@ pub const ANY_STATEMENT: &str = r#"{"Effect":"Allow"}"#;
 /// The remainder of a statement that was removed entirely. It lets [`of_conflicts`] see that removal.
 const NOTHING: &str = "";
 
-fn remainder(scope: &str, withdrawn: &str, what: &str) -> Subject {
+pub(super) fn remainder(scope: &str, withdrawn: &str, what: &str) -> Subject {
     Subject::Remainder { scope: scope.into(), withdrawn: withdrawn.into(), what: what.into() }
 }
 

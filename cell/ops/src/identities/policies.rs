@@ -7,6 +7,7 @@ use super::{
 use crate::{OpError, policies::check_readable};
 use bulkhead_cell_index::{
     identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy, PolicyVersion},
+    restrictions::requests,
     version::Tags,
 };
 use bulkhead_cell_limits::{
@@ -84,7 +85,7 @@ impl Edit<'_> {
                 OWN_POLICIES_CHARACTERS_MAX,
             )
         });
-        changed.map(drop)
+        self.override_unsent(requests::inline_policy_changed(&changed?, name))
     }
 
     /// # Errors
@@ -96,7 +97,7 @@ impl Edit<'_> {
             identity.policies.retain(|known| known.name != name);
             if identity.policies.len() == count && !is_repeated { Err(missing(name)) } else { Ok(()) }
         });
-        changed.map(drop)
+        self.override_unsent(requests::inline_policy_changed(&changed?, name))
     }
 
     /// # Errors

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::queue_requests::{LABEL_BYTES_MAX, POLICY_BYTES_MAX};
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Decision, Key, Policies, Policy, Request, TagOf, ValueList, decide};
+use bulkhead_policy::{Decision, Key, Policy, Request, TagOf, ValueList, decide};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -175,22 +175,10 @@ pub(super) fn decide_for_service(
     source: &str,
     to: Resource<'_>,
 ) -> Result<Decision, OpError> {
-    let (owner, policy) = (caller.account, to.policy(caller)?);
-    let now = cell.env.clock.wall().seconds();
-    let values = &to
-        .values(owner)
-        .with(&Key::SourceArn, [source])
-        .with(&Key::SourceAccount, [owner])
-        .with(&Key::SourceOwner, [owner])
-        .with(&Key::PrincipalServiceName, [service.name()])
-        .with(&Key::PrincipalServiceNamesList, [service.name()])
-        .with(&Key::PrincipalIsAwsService, [true])
-        .with(&Key::SecureTransport, [true])
-        .with(&Key::CurrentTime, [now])
-        .with(&Key::EpochTime, [now]);
-    let (caller, resource) = (&bulkhead_policy::Caller::Service(owner), &arn(cell, owner, to.service, to.name));
-    let request = Request { caller, action: to.send_action(), resource, owner, values };
-    Ok(decide(&request, Policies { identity: &[], session: None, resource: policy.as_deref() }))
+    let owner = caller.account;
+    let delivery =
+        blocked::Delivery { owner, source, destination: &arn(cell, owner, to.service, to.name), tags: to.tags };
+    Ok(delivery.decide(service, to.policy(caller)?.as_deref(), cell.env.clock.wall()))
 }
 
 /// Validates a client's policy and returns the text to store as [`POLICY`].

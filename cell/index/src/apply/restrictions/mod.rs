@@ -4,6 +4,7 @@ pub(super) mod objects;
 pub(super) mod protections;
 mod rows;
 mod sessions;
+mod sources;
 mod tags;
 pub(super) mod track;
 mod webhooks;
@@ -132,9 +133,9 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         draft.put(keys::restrictions::unreported(account), &());
     }
     let mut merged = own.merge(&other);
-    for key in revocations::enabled_unknowingly(&merged) {
-        merged.impose(key.clone(), draft.time());
-        other.impose(key, merged.latest());
+    for subject in revocations::lifted_unknowingly(&merged) {
+        merged.impose(subject.clone(), draft.time());
+        other.impose(subject, merged.latest());
         draft.put(keys::restrictions::unreported(account), &());
     }
     store(draft, account, &own, &merged);
@@ -309,7 +310,7 @@ fn restrict_rows(draft: &mut Draft<'_>, rows: &[ItemRow], mut filter: Filter) ->
             identities::next_revision(draft, *account)?;
         }
     }
-    Ok(())
+    sources::block(draft, rows, &filter.imposed)
 }
 
 /// Whether an earlier command has saved the item's value for a review that is still open. The review then also covers

@@ -9,6 +9,7 @@ use crate::{
         ItemKind, LATER_NAME,
         attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
         inherited::{Source, denials_of, source_scopes},
+        requests,
         revocations::TRUST,
         statements::{self, Document},
     },
@@ -98,6 +99,11 @@ impl Filter {
                 policy.document = document.into_text();
             }
             self.statements(id, &mut policy.document, &[]);
+
+            // Only requests record withdrawals from a single policy.
+            let seen = std::mem::take(&mut self.seen);
+            self.statements(&requests::inline_scope(id, &policy.name), &mut policy.document, &[]);
+            self.seen = seen;
         }
         policies.retain(|policy| !policy.document.is_empty());
     }

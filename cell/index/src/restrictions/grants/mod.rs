@@ -56,7 +56,7 @@ const LISTS_OF_GRANTS: [(ItemKind, &str, &str); 5] = [
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
 #[derive(Default)]
 pub struct Filter {
-    imposed: Withdrawals,
+    pub imposed: Withdrawals,
     /// The withdrawals up to this time are not known any more.
     forgotten_until: Option<Timestamp>,
     /// Whether the current row is old enough to be affected by those.
@@ -351,12 +351,12 @@ impl Filter {
 
     /// An empty text stands for a missing policy.
     fn policy(&mut self, scope: &str, text: &mut String) {
+        self.widest.insert(Subject::Grant { scope: scope.into(), what: ANY_STATEMENT.into() });
         let missing = self.missing_denials(scope, Document::parse(text).denials());
         self.statements(scope, text, &missing);
     }
 
     fn statements(&mut self, scope: &str, text: &mut String, added: &[String]) {
-        self.widest.insert(Subject::Grant { scope: scope.into(), what: ANY_STATEMENT.into() });
         let mut document = Document::parse(text);
         let is_withdrawn = |one: &mut _| !statements::is_denial(one) && !self.keeps(scope, statements::canonical(one));
         let withdrawn: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();

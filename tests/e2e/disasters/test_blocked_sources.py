@@ -1,0 +1,55 @@
+"""A queue's policy has shut out a bucket or topic that was not connected to it at the time."""
+
+import pytest
+from support.disasters import lose
+from support.fleet import one_cell, wait
+from support.policies import allow, deny, policy
+from support.unsent import bring_back_first_cell, fail_over_unnoticed
+
+pytestmark = [pytest.mark.release, one_cell]
+
+
+class Queue:
+    def __init__(self, account, name):
+        self.sqs = account.client("sqs")
+        self.url = self.sqs.create_queue(QueueName=name)["QueueUrl"]
+        self.arn = f"arn:aws:sqs:us-east-1:{account.id}:{name}"
+
+    def set_policy(self, effect, service):
+        statement = effect("sqs:SendMessage", self.arn, Principal={"Service": f"{service}.amazonaws.com"})
+        self.sqs.set_queue_attributes(QueueUrl=self.url, Attributes={"Policy": policy(statement)})
+
+    def has_messages(self):
+        return "Messages" in self.sqs.receive_message(QueueUrl=self.url)
+
+
+def test_late_denial_stops_a_new_subscription(fleet, account):
+    sns = account.client("sns")
+    queues = [Queue(account, name) for name in ("closed", "open")]
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: queues[0].set_policy(deny, "sns"))
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    for queue in queues:
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)
+
+    bring_back_first_cell(fleet)
+
+    sns.publish(TopicArn=topic, Message="secret")
+    assert [queue.has_messages() for queue in queues] == [False, True]
+
+
+def test_bucket_that_comes_back_has_lost_its_permission_to_notify(fleet, account):
+    queue = Queue(account, "events")
+    queue.set_policy(allow, "s3")
+    account.bucket("data")
+    rule = {"QueueArn": queue.arn, "Events": ["s3:ObjectCreated:*"]}
+    account.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={"QueueConfigurations": [rule]})
+    queue.sqs.purge_queue(QueueUrl=queue.url)
+
+    lose(fleet, account, lambda: (account.s3.delete_bucket(Bucket="data"), queue.set_policy(allow, "sns")), "rewind")
+
+    wait("the bucket", lambda: account.fill("data", 1))
+    assert not queue.has_messages()
+    queue.set_policy(allow, "s3")
+    account.fill("data", 1)
+    assert queue.has_messages()
