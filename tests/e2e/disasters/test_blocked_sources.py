@@ -53,3 +53,17 @@ def test_bucket_that_comes_back_has_lost_its_permission_to_notify(fleet, account
     queue.set_policy(allow, "s3")
     account.fill("data", 1)
     assert queue.has_messages()
+
+
+def test_topic_keeps_sending_if_both_versions_of_the_policy_allow_it(fleet, account):
+    sns = account.client("sns")
+    queue = Queue(account, "feed")
+    grant = policy(allow("sqs:SendMessage", queue.arn, Principal={"AWS": "*"}))
+    queue.sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"Policy": grant})
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)
+
+    lose(fleet, account, lambda: queue.set_policy(allow, "sns"))
+
+    sns.publish(TopicArn=topic, Message="news")
+    assert queue.has_messages()

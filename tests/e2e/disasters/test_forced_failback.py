@@ -85,3 +85,16 @@ def test_inline_policy_overrides_only_the_unsent_one_with_its_name(fleet, accoun
     force_failback(fleet, account)
 
     assert [outcome(user.s3.list_buckets) for user in users.values()] == [DENIED, OK]
+
+
+def test_restated_retention_period_overrides_an_unsent_one(fleet, account):
+    sqs = account.client("sqs")
+    long, short = ({"MessageRetentionPeriod": seconds} for seconds in ("345600", "60"))
+    url = sqs.create_queue(QueueName="jobs", Attributes=long)["QueueUrl"]
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=url, Attributes=short))
+    sqs.set_queue_attributes(QueueUrl=url, Attributes=long)
+
+    force_failback(fleet, account)
+
+    assert sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(long))["Attributes"] == long

@@ -334,11 +334,12 @@ def test_paths_tested_aliases_and_redrive_permissions_survive_a_restore(fleet, a
 
 
 @one_cell
-def test_users_that_had_left_the_reach_of_a_delegate_lose_their_permissions_in_a_rewind(fleet, account):
+def test_users_that_had_left_the_reach_of_a_delegate_stay_out_of_it_in_a_rewind(fleet, account):
     iam = account.client("iam")
     is_protected = {"StringEquals": {"aws:ResourceTag/protected": "yes"}}
-    create_user(account, "delegate", policy(allow("iam:*", "arn:aws:iam::*:user/temp-*"), deny_if("*", is_protected)))
-    users = [create_user(account, f"temp-{name}", policy(allow())) for name in ("renamed", "tagged", "unchanged")]
+    delegate = create_user(account, "delegate", policy(allow("iam:*", "arn:aws:iam::*:user/temp-*"), deny_if("*", is_protected)))
+    names = ["temp-renamed", "temp-tagged", "temp-unchanged"]
+    users = [create_user(account, name, policy(allow())) for name in names]
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["earliest"])
     before = moment()
     iam.update_user(UserName="temp-renamed", NewUserName="permanent")
@@ -346,7 +347,8 @@ def test_users_that_had_left_the_reach_of_a_delegate_lose_their_permissions_in_a
 
     fleet.run("account", "rewind", account.id, "--at", before, "--yes")
 
-    assert [outcome(user.s3.list_buckets) for user in users] == [DENIED, DENIED, OK]
+    assert [outcome(user.s3.list_buckets) for user in users] == [DENIED, OK, OK]
+    assert [outcome(delegate.client("iam").create_access_key, UserName=name) for name in names] == [DENIED, DENIED, OK]
 
 
 @one_cell

@@ -193,3 +193,36 @@ def test_link_that_nobody_revoked_survives_an_unrelated_late_revocation_and_a_fa
     wait("the revocation", lambda: outcome(user.client("sqs").list_queues) != OK)
     fleet.run("account", "failover", owner.id, "--yes")
     assert get(owner, link) == BODY
+
+
+@pytest.mark.release
+@one_cell
+def test_link_that_an_older_session_created_despite_an_unsent_denial_ends(fleet, owner):
+    arn = role(owner)
+    session = assume(create_user(owner, "app", policy(allow())).client("sts"), arn)
+    earlier = sts(owner, session, "GetShareCredentials", **OBJECT)
+    ban = {"RoleName": arn.split("/")[1], "PolicyName": "ban", "PolicyDocument": policy(deny("sts:GetShareCredentials"))}
+    fleet.standby(owner)
+    fail_over_unnoticed(fleet, owner, lambda: owner.iam.put_role_policy(**ban))
+    link = sts(owner, session, "GetShareCredentials", **OBJECT)
+
+    bring_back_first_cell(fleet)
+
+    wait("the end of the link", lambda: get(owner, link) != BODY)
+    assert get(owner, earlier) == BODY
+
+
+@pytest.mark.release
+@one_cell
+def test_unsent_label_and_revoked_link_spare_other_credentials(fleet, owner):
+    user = create_user(owner, "app", policy(allow()))
+    arn = role(owner)
+    link = sts(owner, keys_of(user), "GetShareCredentials", **OBJECT)
+    fleet.standby(owner)
+    fail_over_unnoticed(fleet, owner, lambda: (owner.iam.tag_user(UserName="app", Tags=tags(cost="7")), revoke(owner, link)))
+    others = [assume(user.client("sts"), arn), sts(owner, keys_of(user), "GetShareCredentials", **OBJECT)]
+
+    bring_back_first_cell(fleet)
+
+    wait("the end of the link", lambda: get(owner, link) != BODY)
+    assert [get(owner, keys) for keys in others] == [BODY, BODY]

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::identity::Identity;
 use bulkhead_model::restrictions::{Restrictions, Subject};
+use std::collections::BTreeSet;
 
 /// The scope of the entries that say which attributes session policies test. Those policies are not stored.
 const SESSION_POLICIES: &str = "session policies";
@@ -32,7 +33,7 @@ pub fn tags_removed(resource: &str, keys: &[String]) -> Vec<Subject> {
     keys.iter().map(subject).collect()
 }
 
-/// The key of an alias, or the `RedriveAllowPolicy` of a queue.
+/// The key of an alias, or the retention period or `RedriveAllowPolicy` of a queue.
 pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
     vec![Subject::Denial { scope: format!("{resource}{LATEST_VALUE}"), what: value.into() }]
 }
@@ -42,13 +43,18 @@ pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
     vec![Subject::Grant { scope: user, what: format!("group id {group}") }]
 }
 
-/// Withdraws those statements of one inline policy that the identity does not have after the request.
-pub fn inline_policy_changed(identity: &Identity, name: &str) -> Vec<Subject> {
+/// Withdraws the statements that only another cell has in an inline policy. Takes the identity before the request, and
+/// the new document, which is empty for a deletion.
+pub fn inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Subject> {
     let scope = inline_scope(&identity.id, name);
-    let all = identity.policies.iter().flat_map(|policy| Document::parse(&policy.document).statements);
+    let earlier = identity.policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
+    let all = earlier.chain([document]).flat_map(|text| Document::parse(text).statements);
     let kept = all.filter(|one| !statements::is_denial(one));
     let kept = kept.map(|one| remainder(&scope, ANY_STATEMENT, &statements::canonical(&one)));
-    kept.chain([Subject::Grant { scope: scope.clone(), what: ANY_STATEMENT.into() }]).collect()
+    BTreeSet::from_iter(kept)
+        .into_iter()
+        .chain([Subject::Grant { scope: scope.clone(), what: ANY_STATEMENT.into() }])
+        .collect()
 }
 
 pub(super) fn inline_scope(id: &str, name: &str) -> String {

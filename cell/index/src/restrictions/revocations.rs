@@ -105,7 +105,12 @@ pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
 /// `None` unless the subject is a disabled key, a `Deny` statement or a block, whose text is empty.
 fn scope_of_epochs(subject: &Subject) -> Option<String> {
     let is_denial = |what: &str| what.is_empty() || what.starts_with('{') || what.starts_with(REFERENCE);
-    let is_marked = matches!(subject, Subject::DisabledKey(_))
-        || matches!(subject, Subject::Denial { scope, what } if is_denial(what) && !scope.ends_with(LATEST_VALUE));
-    (is_marked && !is_key_deletion(subject)).then(|| digest(subject) + EPOCHS)
+    match subject {
+        // As a separate kind of hint, these are not displaced by denials.
+        Subject::DisabledKey(key) => Some(format!("{key}{EPOCHS} of key")),
+        Subject::Denial { scope, what } if is_denial(what) && !scope.ends_with(LATEST_VALUE) => {
+            (!is_key_deletion(subject)).then(|| digest(subject) + EPOCHS)
+        }
+        _ => None,
+    }
 }

@@ -4,8 +4,10 @@ use super::{entry, of};
 use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
 use bulkhead_replica::{Reader, StoreError};
 
-/// The issuer that stands for the sessions of all roles.
-pub const ALL_ROLES: &str = "all roles";
+/// The issuer of all role sessions that were obtained with a user's temporary credentials.
+pub const USER_SESSIONS: &str = "sessions of users";
+/// The issuer of all share links that role sessions have created.
+pub const LINKS_OF_ROLES: &str = "links of roles";
 
 fn prefix(issuer: &str) -> String {
     format!("{issuer} since ")

@@ -65,7 +65,13 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
         if parts.is_empty() && grant.is_object() {
             parts.push(NOTHING);
         }
-        changes.extend(parts.into_iter().map(|what| (remainder(scope, withdrawn, what), true)));
+        // Any new statement may allow the same buckets and topics to send.
+        if grant.is_object() && (scope.starts_with("queue ") || scope.starts_with("topic ")) {
+            parts.extend(
+                others().filter(|(what, other)| other.is_object() && is_new(what)).map(|(what, _)| what.as_str()),
+            );
+        }
+        changes.extend(BTreeSet::from_iter(parts).into_iter().map(|what| (remainder(scope, withdrawn, what), true)));
     }
     changes
 }
@@ -256,6 +262,12 @@ impl Withdrawals {
 
     pub fn grants(&self, scope: &str) -> impl Iterator<Item = &String> {
         self.grants.get(scope).into_iter().flat_map(BTreeMap::keys)
+    }
+
+    /// The statements that a scope had after its withdrawals, and has not lost since.
+    pub fn kept(&self, scope: &str) -> impl Iterator<Item = String> {
+        let all = self.of(scope).flat_map(|one| &one.remainders).map(canonical);
+        all.filter(move |kept| self.grants(scope).all(|withdrawn| withdrawn != kept))
     }
 
     pub fn denials(&self, scope: &str) -> impl Iterator<Item = &String> {

@@ -74,7 +74,7 @@ impl Edit<'_> {
     pub fn put_policy(&mut self, kind: IdentityKind, of: &str, name: &str, document: &str) -> Result<(), OpError> {
         check_name("policyName", name, 128)?;
         check_document(document, self.format)?;
-        let changed = self.change(kind, of, |identity| {
+        self.change(kind, of, |identity| {
             identity.policies.retain(|known| known.name != name);
             identity.policies.push(NamedPolicy { name: name.to_owned(), document: document.to_owned() });
             identity.policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -84,20 +84,20 @@ impl Edit<'_> {
                 "total characters in the inline policies of a user, group or role",
                 OWN_POLICIES_CHARACTERS_MAX,
             )
-        });
-        self.override_unsent(requests::inline_policy_changed(&changed?, name))
+        })?;
+        self.override_unsent(requests::inline_policy_changed(&self.identity(kind, of)?, name, document))
     }
 
     /// # Errors
     /// `NoSuchEntity`
     pub fn delete_policy(&mut self, kind: IdentityKind, of: &str, name: &str) -> Result<(), OpError> {
         let is_repeated = self.is_repeated;
-        let changed = self.change(kind, of, |identity| {
+        self.change(kind, of, |identity| {
             let count = identity.policies.len();
             identity.policies.retain(|known| known.name != name);
             if identity.policies.len() == count && !is_repeated { Err(missing(name)) } else { Ok(()) }
-        });
-        self.override_unsent(requests::inline_policy_changed(&changed?, name))
+        })?;
+        self.override_unsent(requests::inline_policy_changed(&self.identity(kind, of)?, name, ""))
     }
 
     /// # Errors

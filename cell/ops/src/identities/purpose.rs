@@ -99,6 +99,7 @@ impl Edit<'_> {
                     expires,
                     issued: Some(parent.issued()),
                     person: None,
+                    shared_at: Some(self.time),
                     parent: Some(parent.key.clone()),
                     ..parent.clone()
                 }

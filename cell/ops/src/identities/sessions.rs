@@ -7,7 +7,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
     format::{V14, V15},
     identity::{IdentityChange, IdentityKind},
-    restrictions,
+    restrictions::{self, undue},
     seal::CellKey,
     view::IndexView,
 };
@@ -61,12 +61,23 @@ pub struct Session {
     /// The [`WebIdentity::person`] who began this session or its chain of roles. Older builds ignore it.
     #[serde(skip)]
     pub person: Option<String>,
-    /// The session that has created this share link. Encoded after `person`.
+    /// The session that has created this share link or assumed this role. Encoded after `person`.
     #[serde(skip)]
     pub(super) parent: Option<AccessKeyId>,
-    /// The access key that has assumed the role. Encoded last.
+    /// The access key that has assumed the role. Encoded after `parent`.
     #[serde(skip)]
     pub(super) source_key: Option<AccessKeyId>,
+    /// When a session created this share link, which inherits `issued`. Encoded last.
+    #[serde(skip)]
+    pub(super) shared_at: Option<Timestamp>,
+}
+
+/// The permanent access key with which a role is assumed.
+#[derive(Clone, Copy)]
+pub struct RoleSource<'s> {
+    pub key: &'s AccessKeyId,
+    /// The session that acts for the key, if any.
+    pub session: Option<&'s Session>,
 }
 
 /// Whose rights the session has.
@@ -115,6 +126,7 @@ impl Session {
             person: None,
             parent: None,
             source_key: None,
+            shared_at: None,
         }
     }
 
@@ -137,8 +149,9 @@ impl Session {
         let (purpose, rest) = take_if(*format >= FORMAT_WITH_PURPOSE, rest)?;
         let (person, rest) = take_if(!rest.is_empty(), rest)?;
         let (parent, rest) = take_if(!rest.is_empty(), rest)?;
-        let (source_key, _) = take_if(!rest.is_empty(), rest)?;
-        Some(Self { policy, web, issued, tags, purpose, person, parent, source_key, ..session })
+        let (source_key, rest) = take_if(!rest.is_empty(), rest)?;
+        let (shared_at, _) = take_if(!rest.is_empty(), rest)?;
+        Some(Self { policy, web, issued, tags, purpose, person, parent, source_key, shared_at, ..session })
     }
 
     /// When the token was issued. For a token of an older build this is the earliest possible time, so that revoking older sessions covers it.
@@ -153,14 +166,8 @@ impl Session {
     /// Whether the session was revoked, or its role was deleted since, even if the role has been brought back.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
         let entry = |subject| restrictions::entry(view.reader(), self.account, &subject);
-        let issuers = match &self.holder {
-            Holder::Role { id, .. } => vec![id.as_str(), self.source(), restrictions::undue::ALL_ROLES],
-            Holder::Federated { key, .. } => vec![key.as_str()],
-            Holder::Key(key) if matches!(self.purpose, Purpose::Share { .. }) => vec![key.as_str()],
-            Holder::Key(_) => Vec::new(),
-        };
-        for issuer in issuers {
-            if restrictions::undue::is_ended(view.reader(), self.account, issuer, self.issued())? {
+        for (issuer, issued) in self.issuers() {
+            if undue::is_ended(view.reader(), self.account, issuer, issued)? {
                 return Ok(true);
             }
         }
@@ -170,11 +177,29 @@ impl Session {
             return Ok(true);
         }
         if let Some(parent) = &self.parent
+            && matches!(self.purpose, Purpose::Share { .. })
             && entry(Subject::Links(parent.clone()))?.is_some()
         {
             return Ok(true);
         }
         Ok(entry(Subject::Session(self.key.clone()))?.is_some())
+    }
+
+    /// Whose permissions these credentials needed in order to be issued, and when.
+    fn issuers(&self) -> Vec<(&str, Timestamp)> {
+        let issued = self.issued();
+        match &self.holder {
+            Holder::Role { id, .. } => {
+                let mut issuers = vec![(id.as_str(), issued), (self.source(), issued)];
+                issuers.extend(self.parent.as_ref().map(|_| (undue::USER_SESSIONS, issued)));
+                issuers.extend(self.shared_at.map(|at| (undue::LINKS_OF_ROLES, at)));
+                issuers
+            }
+            Holder::Key(_) if !matches!(self.purpose, Purpose::Share { .. }) => Vec::new(),
+            Holder::Key(key) | Holder::Federated { key, .. } => {
+                [issued].into_iter().chain(self.shared_at).map(|at| (key.as_str(), at)).collect()
+            }
+        }
     }
 
     /// The credentials that have assumed the session's role.
@@ -208,7 +233,10 @@ impl Session {
             (Some(policy), None) => [begun(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
             more => postcard::to_extend(&more, begun(FORMAT_WITH_WEB_IDENTITY)).expect(known),
         };
-        if self.source_key.is_some() {
+        if self.shared_at.is_some() {
+            let fields = (&self.person, &self.parent, &self.source_key, self.shared_at);
+            bytes = postcard::to_extend(&fields, bytes).expect(known);
+        } else if self.source_key.is_some() {
             bytes = postcard::to_extend(&(&self.person, &self.parent, &self.source_key), bytes).expect(known);
         } else if self.parent.is_some() {
             bytes = postcard::to_extend(&(&self.person, &self.parent), bytes).expect(known);
@@ -333,7 +361,7 @@ impl Edit<'_> {
         role: &str,
         (session, person): (&str, Option<&str>),
         (policy, web, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
-        source_key: Option<&AccessKeyId>,
+        source: Option<RoleSource<'_>>,
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
@@ -344,13 +372,15 @@ impl Edit<'_> {
         policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
+        let source = source.filter(|_| self.format >= V15);
         let holder = Holder::Role { name: role.name, id: role.id, session: session.to_owned() };
         let session = Session {
             policy: policy.map(str::to_owned),
             web: web.map(WebIdentity::of_session),
             tags: tags.clone(),
             person: person.filter(|_| self.format >= V14).map(str::to_owned),
-            source_key: source_key.filter(|_| self.format >= V15).cloned(),
+            parent: source.and_then(|source| Some(source.session?.key.clone())),
+            source_key: source.map(|source| source.key.clone()),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
         };
         self.issue(session, cell_key)

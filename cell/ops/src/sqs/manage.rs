@@ -139,7 +139,10 @@ fn stated_attributes(name: &str, change: &Change) -> Vec<Subject> {
         Change::Untag(keys) => requests::tags_removed(&resource, keys),
         Change::SetAttributes(attributes) => {
             let policies = attributes.iter().filter(|(name, value)| name == ALLOW_POLICY && !value.is_empty());
-            policies.flat_map(|(_, policy)| requests::value_set(&resource, policy)).collect()
+            let periods = attributes.iter().filter(|(name, _)| name == "MessageRetentionPeriod");
+            let periods =
+                periods.flat_map(|(_, seconds)| requests::value_set(&format!("{resource} retention"), seconds));
+            policies.flat_map(|(_, policy)| requests::value_set(&resource, policy)).chain(periods).collect()
         }
         Change::Delete | Change::Purge | Change::AddPermission { .. } | Change::RemovePermission(_) => Vec::new(),
     }

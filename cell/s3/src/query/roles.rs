@@ -21,7 +21,7 @@ use bulkhead_cell_ops::{
     authorise::authorise_role,
     identities::{
         Edit, IdentityError,
-        sessions::{Holder, NewSession},
+        sessions::{Holder, NewSession, RoleSource},
     },
 };
 use bulkhead_policy::Identity as Signer;
@@ -126,7 +126,8 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     }
     let person = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
     let attributes = (form.get("Policy"), None, &form.session);
-    let made = edit.assume_role(name, (session, person), attributes, form.source_key(), seconds, cell_key)?;
+    let source = form.source_key().map(|key| RoleSource { key, session: form.signing_session.as_deref() });
+    let made = edit.assume_role(name, (session, person), attributes, source, seconds, cell_key)?;
     let (path, session) = (role.path, session.to_owned());
     let signer = Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {

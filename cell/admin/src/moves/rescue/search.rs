@@ -114,7 +114,7 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
                 break 'entries;
             }
             // The new cell may have overwritten versions or expired messages that this one has kept.
-            if affects_retention(row)? {
+            if affects_retention(row)? || deletes_counted_version(view, row)? {
                 return Ok((places, Some(Search::ALL)));
             }
             places.extend(written(row)?.filter(|place| !entry.is_relocation && !is_displaced(entry, row, place)));
@@ -136,6 +136,16 @@ fn affects_retention(row: &RowChange) -> Result<bool, MoveError> {
         row.family == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
     let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
     Ok(format::decode::<StoredRestriction>(value)?.affects_retention())
+}
+
+/// Where such a version still exists, a lifecycle rule that keeps a number of versions expires another one.
+fn deletes_counted_version(view: &dyn Reader, row: &RowChange) -> Result<bool, MoveError> {
+    if row.value.is_some() || row.family != keys::versions::FAMILY.index {
+        return Ok(false);
+    }
+    let (bucket, ..) = keys::version_row(keys::versions::FAMILY, &row.key)?;
+    let rules = keys::buckets::lifecycle(bucket).get(view)?.map(|lifecycle| lifecycle.rules).unwrap_or_default();
+    Ok(rules.iter().any(|rule| rule.noncurrent.is_some_and(|expiration| expiration.keep.is_some())))
 }
 
 /// Whether the row only records that a version became noncurrent, which is not a new write.

@@ -211,7 +211,8 @@ fn filter_for(draft: &Draft<'_>, account: AccountId, restrictions: &Restrictions
         }
     }
 
-    let labels = tags::select_labels(draft, account, restrictions.imposed(), &untested)?;
+    let labels =
+        tags::select_labels(draft, account, restrictions.imposed(), &untested, tags::Sharing::PolicyOrEnabledAcls)?;
     let mut filter = Filter::new(&restrictions.filter(|subject, _| !labels.contains(subject)));
     filter.untested_keys = untested;
     Ok(filter)

@@ -115,8 +115,18 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
         }
         protect_bucket(draft, &changes, &name, &bucket)?;
 
+        let created = bucket.created;
+        let of_successors = |setting| scopes_of_successors(new, &name, created, setting);
+        if of_successors(CUSTOMER_KEYS).any(|scope| latest(&changes, scope) == Some(false)) {
+            buckets::change(
+                draft,
+                bucket.id,
+                BucketChange::Encryption { default: None, allows_customer_keys: Some(false) },
+            )?;
+        }
+
         // Object lock cannot be switched off again, so the tenant decides whether this bucket gets it.
-        if new.imposed().any(|subject| is_versioning_of_successor(subject, &name, &bucket)) {
+        if of_successors(VERSIONING).chain(of_successors(OBJECT_LOCK)).next().is_some() {
             buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
             objects::pause(draft, account, vec![Item::new(ItemKind::ObjectProtection, &name)])?;
         }
@@ -124,12 +134,18 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
     Ok(())
 }
 
-/// Whether the entry shows that a later bucket with this name has had versioning.
-fn is_versioning_of_successor(subject: &Subject, name: &str, bucket: &Bucket) -> bool {
-    let Subject::Denial { scope, .. } = subject else { return false };
-    let resource = scope.strip_suffix(VERSIONING).or(scope.strip_suffix(OBJECT_LOCK));
-    let created = resource.and_then(|resource| resource.strip_prefix(&format!("bucket {name} "))?.parse().ok());
-    created > Some(bucket.created.0)
+/// The scopes of a setting in the buckets of this name that were created later.
+fn scopes_of_successors<'r>(
+    entries: &'r Restrictions,
+    name: &'r str,
+    created: Timestamp,
+    setting: &'r str,
+) -> impl Iterator<Item = &'r String> {
+    entries.imposed().filter_map(move |subject| {
+        let Subject::Denial { scope, .. } = subject else { return None };
+        let later: u64 = scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
+        (later > created.0).then_some(scope)
+    })
 }
 
 /// Whether a bucket has blocked SSE-C since `target`. `past` is its record at that time.

@@ -43,14 +43,16 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
     }
-    // A token does not record which session of a user has assumed its role.
+    // The link of a role does not record which session of a user has assumed that role.
     if new.imposed().any(|subject| matches!(subject, Subject::Links(_))) {
-        issuers.insert(undue::ALL_ROLES.into());
+        issuers.insert(undue::USER_SESSIONS.into());
     }
 
-    let may_affect_role = scopes.iter().any(|scope| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy "))
-        || new.imposed().any(|subject| matches!(subject, Subject::Session(_)));
-    if issuers.is_empty() && !may_affect_role {
+    let is_of_role = |scope: &String| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy ");
+    if issuers.contains(CHAINED_SESSIONS) || scopes.iter().any(is_of_role) {
+        issuers.insert(undue::LINKS_OF_ROLES.into());
+    }
+    if issuers.is_empty() && !new.imposed().any(|subject| matches!(subject, Subject::Session(_))) {
         return Ok(());
     }
 
@@ -220,7 +222,8 @@ fn is_restricted(
     let row = identities::identity(account, kind, name);
     let Some(identity) = row.get(draft.view())? else { return Ok(false) };
 
-    let mut found = scopes.contains(&identity.id) || is_changed(draft, &row)?;
+    let mut found =
+        scopes.contains(&identity.id) || has_other_permissions(draft, account, &identity, draft.get(&row)?)?;
     for policy in &identity.attached {
         found |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
         found |= is_changed(draft, &identities::policy(account, policy))?;
@@ -229,6 +232,22 @@ fn is_restricted(
         found |= is_restricted(draft, account, scopes, IdentityKind::Group, group)?;
     }
     Ok(found)
+}
+
+/// Whether an identity has changed in more than its labels.
+fn has_other_permissions(
+    draft: &Draft<'_>,
+    account: AccountId,
+    before: &Identity,
+    after: Option<Identity>,
+) -> Result<bool, StoreError> {
+    let Some(after) = after else { return Ok(true) };
+    let changed =
+        before.tags.iter().chain(&after.tags).filter(|tag| before.tags.contains(tag) != after.tags.contains(tag));
+    let keys: BTreeSet<_> = changed.map(|tag| attributes::key_of(&attributes::of_resource(tag))).collect();
+
+    Ok(*before != Identity { tags: before.tags.clone(), ..after }
+        || untested_keys(draft, account, keys.clone())? != keys)
 }
 
 fn is_changed<T: Record>(draft: &Draft<'_>, row: &Row<T>) -> Result<bool, StoreError> {

@@ -3,14 +3,17 @@
 use super::rows::ItemRow;
 use crate::{
     apply::{draft::Draft, identities},
-    format,
-    keys::queues,
+    format::{self, Record},
+    keys::{
+        Row, queues,
+        restrictions::{paused, withdrawn},
+    },
     notification::Notifications,
     queue::{Destination, blocked, topic::Topic},
     restrictions::{
-        ItemKind,
+        Item, ItemKind, Paused, Withdrawn,
         statements::{self, Document},
-        withdrawals::{ANY_STATEMENT, Withdrawals},
+        withdrawals::Withdrawals,
     },
     version::Tags,
 };
@@ -55,23 +58,32 @@ impl Source<'_> {
             && let Some(mut queue) = draft.get(&queues::queue(self.owner, name))?
             && self.block(Service::Sqs, name, &queue.tags, &mut queue.attributes)
         {
-            draft.put(queues::queue(self.owner, name), &queue);
-            identities::next_revision(draft, self.owner)?;
+            self.store(draft, Item::new(ItemKind::Queue, name), queues::queue(self.owner, name), &queue)?;
         } else if let Destination::Topic(name) = destination
             && let Some(mut topic) = draft.get(&queues::topic(self.owner, name))?
             && self.block(Service::Sns, name, &topic.tags, &mut topic.attributes)
         {
-            draft.put(queues::topic(self.owner, name), &topic);
-            identities::next_revision(draft, self.owner)?;
+            self.store(draft, Item::new(ItemKind::Topic, name), queues::topic(self.owner, name), &topic)?;
         }
         Ok(())
+    }
+
+    /// Changes the destination, and lists it for review.
+    fn store<T: Record>(&self, draft: &mut Draft<'_>, item: Item, row: Row<T>, value: &T) -> Result<(), StoreError> {
+        if draft.get(&paused(self.owner, &item))?.is_none() {
+            let original = draft.now(row.family, &row.key)?;
+            draft.put(withdrawn(self.owner, &item), &Withdrawn { item: item.clone(), original });
+            draft.put(paused(self.owner, &item), &Paused(item));
+        }
+        draft.put(row, value);
+        identities::next_revision(draft, self.owner)
     }
 
     /// Blocks the source if the destination denies it, or only a withdrawn statement allows it. Returns whether that is new.
     fn block(&self, service: Service, name: &str, tags: &Tags, attributes: &mut Tags) -> bool {
         let owner = self.owner;
         let decide = |text: &str| {
-            let region = region_in(text);
+            let region = region_in(text, [name, self.name].map(|name| format!("{owner}:{name}\"")));
             let source = if self.service == Notifier::S3 {
                 format!("arn:aws:s3:::{}", self.name)
             } else {
@@ -83,16 +95,19 @@ impl Source<'_> {
         };
 
         let scope = format!("{} {name}", if service == Service::Sqs { "queue" } else { "topic" });
-        let was_allowed = self.withdrawals.grants(&scope).filter(|grant| *grant != ANY_STATEMENT).any(|grant| {
+        let allows = |statement: &String| {
             let mut document = Document::parse("");
-            document.statements.push(statements::parse(grant));
+            document.statements.push(statements::parse(statement));
             decide(&document.into_text()).allowed
-        });
-        let present = decide(attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text));
-
+        };
         let source = if self.service == Notifier::S3 { blocked::bucket(self.name) } else { blocked::topic(self.name) };
-        let is_new =
-            (present.is_explicit_deny() || was_allowed && !present.allowed) && !blocked::contains(attributes, &source);
+        let has_lost_grant = self.withdrawals.grants(&scope).any(allows)
+            && !self.withdrawals.kept(&scope).any(|statement| allows(&statement))
+            && !self.withdrawals.is_lifted_anywhere(&source);
+
+        let present = decide(attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text));
+        let is_new = (present.is_explicit_deny() || has_lost_grant && !present.allowed)
+            && !blocked::contains(attributes, &source);
         if is_new {
             let all: Vec<_> = blocked::sources(attributes).map(String::from).chain([source]).collect();
             blocked::set(attributes, &all);
@@ -102,9 +117,11 @@ impl Source<'_> {
 }
 
 /// The index does not know the region in the account's ARNs, but a policy can depend on it only by stating it.
-fn region_in(policy: &str) -> &str {
+/// ARNs with one of the `known_ends` are preferred.
+fn region_in(policy: &str, known_ends: [String; 2]) -> &str {
     let arns = ["arn:aws:sqs:", "arn:aws:sns:"].into_iter().flat_map(|prefix| policy.split(prefix).skip(1));
-    arns.filter_map(|rest| Some(rest.split_once(':')?.0))
-        .min_by_key(|region| (region.contains('*'), *region == "*"))
-        .unwrap_or_default()
+    let best = arns.filter_map(|rest| rest.split_once(':')).min_by_key(|(region, rest)| {
+        (region.contains('*'), *region == "*", !known_ends.iter().any(|end| rest.starts_with(end)))
+    });
+    best.map_or("", |(region, _)| region)
 }

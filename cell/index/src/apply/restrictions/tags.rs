@@ -39,7 +39,7 @@ pub(super) fn demote_labels(
         labels.retain(|key| !requests::is_tested_by_sessions(&all, key));
     }
 
-    let labels = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels)?;
+    let labels = select_labels(draft, account, changes.iter().map(|(subject, _)| subject), &labels, Sharing::Policy)?;
     changes.retain_mut(|(subject, is_imposed)| {
         if !*is_imposed || !labels.contains(subject) {
             return true;
@@ -51,17 +51,25 @@ pub(super) fn demote_labels(
     Ok(())
 }
 
+/// What makes a resource count as shared with other accounts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    Policy,
+    PolicyOrEnabledAcls,
+}
+
 /// The subjects about tags with `untested` keys, except those that another account's policies can test.
 pub(super) fn select_labels<'s>(
     draft: &Draft<'_>,
     account: AccountId,
     subjects: impl Iterator<Item = &'s Subject>,
     untested: &BTreeSet<String>,
+    sharing: Sharing,
 ) -> Result<BTreeSet<Subject>, StoreError> {
     let mut labels = BTreeSet::new();
     for subject in subjects.filter(|subject| condition_key(subject).is_some_and(|key| untested.contains(&key))) {
         if let Subject::Grant { scope, .. } | Subject::Denial { scope, .. } = subject
-            && !is_shared(draft, account, scope.trim_end_matches(OF_RESOURCE))?
+            && !is_shared(draft, account, scope.trim_end_matches(OF_RESOURCE), sharing)?
         {
             labels.insert(subject.clone());
         }
@@ -69,8 +77,7 @@ pub(super) fn select_labels<'s>(
     Ok(labels)
 }
 
-/// Whether the policy of a resource grants something to another account, or ACLs could.
-fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str) -> Result<bool, StoreError> {
+fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str, sharing: Sharing) -> Result<bool, StoreError> {
     let item = match resource.split_once(' ') {
         Some(("bucket", name)) => Some(Item::new(ItemKind::BucketAccess, name)),
         Some(("queue", name)) => Some(Item::new(ItemKind::Queue, name)),
@@ -81,7 +88,8 @@ fn is_shared(draft: &Draft<'_>, account: AccountId, resource: &str) -> Result<bo
     let Some(row) = item.map(|item| ItemRow::of(draft, account, item)).transpose()?.flatten() else { return Ok(false) };
 
     let Some(value) = draft.now(row.family, &row.key)? else { return Ok(false) };
-    if row.item.kind == ItemKind::BucketAccess
+    if sharing == Sharing::PolicyOrEnabledAcls
+        && row.item.kind == ItemKind::BucketAccess
         && format::decode::<BucketAccess>(&value)?.ownership != Ownership::Enforced
     {
         return Ok(true);

@@ -123,11 +123,15 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
         writer.draft.put(objects::row(at.bucket, at.key), &object);
     } else {
         versions::keep(writer.draft, at, &object);
+    }
 
-        // A lifecycle rule may have put the delete marker only because this version was missing.
-        if writer.draft.cell_format >= V15 && writer.draft.get(&objects::row(at.bucket, at.key))?.is_none() {
-            timers::pause_rules_of(writer.draft, at.bucket)?;
-        }
+    // A rule may have put a delete marker only because this version was missing, or may now expire one that it displaces.
+    let lifecycle = writer.draft.get(&keys::buckets::lifecycle(at.bucket))?;
+    let expires_history =
+        lifecycle.is_some_and(|lifecycle| lifecycle.rules.iter().any(|rule| rule.noncurrent.is_some()));
+    let is_hidden = writer.draft.get(&objects::row(at.bucket, at.key))?.is_none();
+    if writer.draft.cell_format >= V15 && (is_hidden || expires_history) {
+        timers::pause_rules_of(writer.draft, at.bucket)?;
     }
     Ok(())
 }
