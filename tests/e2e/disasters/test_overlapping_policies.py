@@ -69,3 +69,19 @@ def test_temporary_denial_does_not_cancel_an_unsent_one(fleet, account):
 
     assert "BulkheadRestrictions" in iam.list_user_policies(UserName="app")["PolicyNames"]
     wait("the denial", lambda: outcome(user.s3.list_buckets) == DENIED)
+
+
+def test_exclusion_that_got_a_variable_keeps_it(fleet, account):
+    def excluding(suffix):
+        statement = {"Effect": "Allow", "Action": "s3:*", "NotResource": f"arn:aws:s3:::other/{suffix}"}
+        return policy(statement, allow(Condition={"StringNotLike": {"aws:username": f"x{suffix}"}}))
+
+    def edit():
+        account.client("iam").put_user_policy(UserName="app", PolicyName="own", PolicyDocument=excluding("${aws:PrincipalTag/team}"))
+
+    account.bucket("data")
+    user = create_user(account, "app", excluding("*"))
+
+    lose(fleet, account, edit, "rewind")
+
+    assert outcome(user.s3.list_objects_v2, Bucket="data") == DENIED

@@ -14,7 +14,12 @@ from support.fleet import NEAR, moment, one_cell, read, wait
 from support.identities import create_user
 from support.policies import SECRET, allow, deny, deny_if, policy, tags
 from support.sessions import assume, client, credentials, keys_of, role
-from support.unsent import bring_back_first_cell, fail_over_unnoticed
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+    force_failback,
+    merge,
+)
 
 BODY = b"secret"
 OBJECT = {"Bucket": "data", "Key": "k"}
@@ -226,3 +231,27 @@ def test_unsent_label_and_revoked_link_spare_other_credentials(fleet, owner):
 
     wait("the end of the link", lambda: get(owner, link) != BODY)
     assert [get(owner, keys) for keys in others] == [BODY, BODY]
+
+
+@pytest.mark.release
+@one_cell
+@pytest.mark.parametrize("fails_back", [False, True])
+def test_unsent_sign_out_counts_as_a_revocation(fleet, owner, fails_back):
+    arn = role(owner)
+    session = sts(owner, keys_of(create_user(owner, "app", policy(allow()))), "GetSignInSession")
+    earlier = sts(owner, session, "GetShareCredentials", **OBJECT)
+    version = owner.s3.put_object(Bucket="data", Key="deleted", Body=BODY)["VersionId"]
+    fleet.standby(owner)
+    fail_over_unnoticed(fleet, owner, lambda: sts(owner, session, "RevokeSession"))
+    undue = [assume(client(owner, session, "sts"), arn), sts(owner, session, "GetShareCredentials", **OBJECT)]
+    client(owner, session).delete_object(Bucket="data", Key="deleted", VersionId=version)
+
+    if fails_back:
+        force_failback(fleet, owner)
+    else:
+        bring_back_first_cell(fleet)
+
+    merge(fleet, owner)
+    owner.assert_holds("data", {"deleted": BODY})
+    wait("the end of the credentials", lambda: all(get(owner, keys) != BODY for keys in undue))
+    assert get(owner, earlier) == BODY

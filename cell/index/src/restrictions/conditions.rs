@@ -3,7 +3,7 @@
 //! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
 //! negated operator, none of them. A missing condition is `null`.
 
-use super::values::{all_values, includes_pattern, list};
+use super::values::{adds_variable, all_values, includes_pattern, list};
 use serde_json::Value;
 use std::{cmp::Ordering, net::IpAddr};
 
@@ -11,6 +11,10 @@ use std::{cmp::Ordering, net::IpAddr};
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
     tests(wide).all(|(operator, key, own)| {
         let Some(other) = narrow[operator].get(key) else { return false };
+        if is_negated(operator) && adds_variable(own, other) {
+            return false;
+        }
+
         let (more, fewer) = if is_negated(operator) { (other, own) } else { (own, other) };
         list(fewer).iter().all(|value| is_among(operator, value, more))
     })

@@ -34,7 +34,7 @@ impl Revocation {
         if let Subject::DeletedKey(key) | Subject::DisabledKey(key) = subject {
             return Some((Self::Key, key.as_str()));
         }
-        if let Subject::Links(_) | Subject::RoleSessions(_) = subject {
+        if let Subject::Session(_) | Subject::Links(_) | Subject::RoleSessions(_) = subject {
             return Some((Self::Other, ""));
         }
 

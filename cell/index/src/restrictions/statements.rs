@@ -3,7 +3,9 @@
 
 use super::{
     conditions,
-    values::{VARIABLE, all_values, common_values, includes_values, is_outside, items, list, other_values},
+    values::{
+        VARIABLE, adds_variable, all_values, common_values, includes_values, is_outside, items, list, other_values,
+    },
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::Policy;
@@ -101,6 +103,7 @@ fn includes_field(name: &str, wide: &Value, narrow: &Value) -> bool {
         (PRINCIPAL, Some(values), _) => includes_values(wide, values) || names_delegates(wide, narrow),
         ("Action" | "Resource", Some(values), _) => includes_values(wide, values),
         ("Action" | "Resource", _, Some(_)) => includes_values(wide, &"*".into()),
+        ("NotResource", own, opposite) if own.or(opposite).is_some_and(|other| adds_variable(wide, other)) => false,
         ("NotAction" | "NotResource", Some(excluded), _) => includes_values(excluded, wide),
         (_, None, Some(values)) => items(values).iter().all(|value| is_outside(value, wide)),
         (_, value, _) => value == Some(wide),

@@ -143,3 +143,11 @@ pub fn is_outside(value: &Value, excluded: &Value) -> bool {
     };
     !items(excluded).iter().any(|pattern| may_match(pattern, value) || may_match(value, pattern))
 }
+
+/// Whether `values` has a variable that `other` lacks. A negated test with it fails whenever the variable has no value.
+pub fn adds_variable(values: &Value, other: &Value) -> bool {
+    let variables = |values| {
+        list(values).iter().filter_map(Value::as_str).flat_map(tokens).filter(|token| token.starts_with(VARIABLE))
+    };
+    variables(values).any(|variable| variables(other).all(|known| known != variable))
+}

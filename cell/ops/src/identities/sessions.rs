@@ -182,6 +182,12 @@ impl Session {
         {
             return Ok(true);
         }
+        // A link outlives a sign-out, unless a cell that lacked the sign-out created it afterwards.
+        if let Some((parent, shared_at)) = self.parent.as_ref().zip(self.shared_at)
+            && entry(Subject::Session(parent.clone()))?.is_some_and(|sign_out| sign_out.imposed < shared_at)
+        {
+            return Ok(true);
+        }
         Ok(entry(Subject::Session(self.key.clone()))?.is_some())
     }
 

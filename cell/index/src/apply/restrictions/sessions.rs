@@ -44,7 +44,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
         hold_back_new_access(draft, account, since)?;
     }
     // The link of a role does not record which session of a user has assumed that role.
-    if new.imposed().any(|subject| matches!(subject, Subject::Links(_))) {
+    if new.imposed().any(|subject| matches!(subject, Subject::Session(_) | Subject::Links(_))) {
         issuers.insert(undue::USER_SESSIONS.into());
     }
 
@@ -52,7 +52,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     if issuers.contains(CHAINED_SESSIONS) || scopes.iter().any(is_of_role) {
         issuers.insert(undue::LINKS_OF_ROLES.into());
     }
-    if issuers.is_empty() && !new.imposed().any(|subject| matches!(subject, Subject::Session(_))) {
+    if issuers.is_empty() {
         return Ok(());
     }
 
@@ -64,13 +64,12 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
 }
 
-/// Signing out does not count, because it is routine.
 pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
     new.imposed().any(is_marker)
 }
 
 fn is_marker(subject: &Subject) -> bool {
-    Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Links(_))
+    Revocation::of_marker(subject).is_some() || matches!(subject, Subject::Session(_) | Subject::Links(_))
 }
 
 /// The time of the first new entry, or of the last recovery if the other cell went on serving after that.
