@@ -34,11 +34,12 @@ def test_version_that_an_unsent_deletion_would_have_kept_is_merged_with_its_rule
     assert [rules["bucket"] for rules in fleet.json("account", "timers", account.id)[0]["paused_rules"]] == ["data"]
 
 
-def test_bucket_gets_the_block_of_its_successor(fleet, account):
+@pytest.mark.parametrize("way", ["cell", "rewind"])
+def test_bucket_gets_the_block_of_its_successor(fleet, account, way):
     account.bucket("data")
     block(account, "NONE")
 
-    lose(fleet, account, lambda: (account.s3.delete_bucket(Bucket="data"), account.bucket("data"), block(account, "SSE-C")))
+    lose(fleet, account, lambda: (account.s3.delete_bucket(Bucket="data"), account.bucket("data"), block(account, "SSE-C")), way)
 
     assert outcome(account.s3.put_object, **OBJECT, SSECustomerAlgorithm="AES256", SSECustomerKey="x" * 32) == DENIED
 

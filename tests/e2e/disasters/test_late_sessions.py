@@ -112,3 +112,26 @@ def test_web_identity_session_ends_if_its_provider_was_revoked_late(fleet, remov
         bring_back_first_cell(fleet)
         wait("the revocation", lambda: outcome(log_in) != OK)
         wait("the end of the session", lambda: read(session, "data", "k") != BODY)
+
+
+@pytest.mark.parametrize("afterwards", ["key deleted", "change repeated"])
+def test_session_ends_although_its_user_has_changed_again(fleet, afterwards):
+    account = tenant(fleet, "data")
+    user = create_user(account, "app", policy(allow()))
+    arn = role(account, Condition={"ArnNotLike": {"aws:PrincipalArn": "arn:aws:iam::*:user/left/*"}})
+    fleet.standby(account)
+
+    def move():
+        account.iam.update_user(UserName="app", NewPath="/left/")
+
+    fail_over_unnoticed(fleet, account, move)
+    session = client(account, assume(user.client("sts"), arn))
+    if afterwards == "key deleted":
+        account.iam.delete_access_key(UserName="app", AccessKeyId=user.key["access_key_id"])
+    else:
+        move()
+
+    bring_back_first_cell(fleet)
+
+    assert "sessions and share links" in fleet.run("account", "timers", account.id).output
+    wait("the end of the session", lambda: outcome(session.list_buckets) != OK)

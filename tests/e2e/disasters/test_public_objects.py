@@ -8,7 +8,7 @@ from support.disasters import (
     rewind_target,
     stop_third_node,
 )
-from support.errors import DENIED
+from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read, wait
 from support.sessions import anonymous
 
@@ -65,3 +65,13 @@ def test_rewind_to_the_time_of_a_pause_pauses_acls_again(fleet, account):
 
     account.assert_holds("data", {"a": b"x"})
     assert read(anonymous(fleet), "data", "a") == DENIED
+
+
+def test_grant_that_was_lowered_from_full_control_keeps_its_rest(fleet, account):
+    partner = fleet.account("partner").s3
+    grantee = "id=" + partner.list_buckets()["Owner"]["ID"]
+    account.s3.put_bucket_acl(Bucket="data", GrantFullControl=grantee)
+
+    lose(fleet, account, lambda: account.s3.put_bucket_acl(Bucket="data", GrantRead=grantee), "rewind")
+
+    assert [outcome(call, Bucket="data") for call in (partner.list_objects_v2, partner.get_bucket_acl)] == [OK, DENIED]

@@ -85,6 +85,7 @@ impl StoredRestriction {
         ];
         revocations::Revocation::of(&self.subject).is_some() && !self.entry.is_lifted
             || matches!(&self.subject, Subject::Grant { what, .. } if what.starts_with("dead letters "))
+            || matches!(&self.subject, Subject::Denial { scope, .. } if scope.starts_with("key ") && !self.entry.is_lifted)
             || settings.iter().any(|setting| attributes::key(&self.subject, setting).is_some())
     }
 }

@@ -46,7 +46,9 @@ impl Revocation {
         is_permission.then(|| {
             scope
                 .strip_suffix(TRUST)
-                .map_or((Self::Other, scope.trim_end_matches(OF_RESOURCE)), |role| (Self::Trust, role))
+                .map_or((Self::Other, scope.trim_end_matches(OF_RESOURCE).trim_end_matches(OF_PRINCIPAL)), |role| {
+                    (Self::Trust, role)
+                })
         })
     }
 

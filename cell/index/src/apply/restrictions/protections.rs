@@ -151,7 +151,12 @@ fn scopes_of_successors<'r>(
 /// Whether a bucket has blocked SSE-C since `target`. `past` is its record at that time.
 pub fn has_blocked_customer_keys(draft: &Draft<'_>, name: &str, past: &Bucket, target: Timestamp) -> Decision<bool> {
     let since = restrictions::since(draft.view(), past.owner, target)?;
-    Ok(latest(&current_changes(draft, past.owner, &since)?, &scope(name, past, CUSTOMER_KEYS)) == Some(false))
+    let changes = current_changes(draft, past.owner, &since)?;
+
+    let own = scope(name, past, CUSTOMER_KEYS);
+    Ok(scopes_of_successors(&since, name, past.created, CUSTOMER_KEYS)
+        .chain([&own])
+        .any(|scope| latest(&changes, scope) == Some(false)))
 }
 
 fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, bucket: &Bucket) -> Decision<()> {

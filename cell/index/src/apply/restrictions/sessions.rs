@@ -40,6 +40,15 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
         issuers.insert(key);
     }
     let since = missing_since(draft, account, new)?;
+    // A key that was deleted meanwhile no longer shows whose permissions it had.
+    for (subject, entry) in own.entries() {
+        if let Subject::DeletedKey(key) = subject
+            && entry.imposed > since
+            && first_marker(new, Revocation::Other).is_some()
+        {
+            issuers.insert(key.to_string());
+        }
+    }
     if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
     }

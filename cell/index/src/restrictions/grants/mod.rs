@@ -14,7 +14,7 @@ use super::{
     withdrawals::{ANY_STATEMENT, Withdrawals},
 };
 use crate::{
-    access::{BucketAccess, Grantee, Ownership, PublicAccessBlock},
+    access::{BucketAccess, Grant, Grantee, Ownership, Permission, PublicAccessBlock},
     format::{self, Record},
     history::Rows,
     identity::{Identity, IdentityProvider, ManagedPolicy, UserKey},
@@ -209,14 +209,7 @@ impl Filter {
         self.policy(scope, &mut policy);
         access.policy = Some(policy).filter(|policy| !policy.is_empty());
 
-        access.grants.retain(|grant| {
-            let grantee = match &grant.to {
-                Grantee::Everyone => "everyone",
-                Grantee::AnyAccount => "any account",
-                Grantee::Account(id) => id,
-            };
-            self.keeps(scope, format!("acl {} {grantee}", grant.permission as u8))
-        });
+        access.grants = access.grants.iter().flat_map(|grant| self.acl_grant(scope, grant)).collect();
         if self.block(scope, "acls", access.ownership == Ownership::Enforced) {
             access.ownership = Ownership::Enforced;
         }
@@ -232,6 +225,25 @@ impl Filter {
         if after != before {
             access.block = Some(after);
         }
+    }
+
+    /// The parts of a grant that were not withdrawn.
+    fn acl_grant(&mut self, scope: &str, grant: &Grant) -> Vec<Grant> {
+        let grantee = match &grant.to {
+            Grantee::Everyone => "everyone",
+            Grantee::AnyAccount => "any account",
+            Grantee::Account(id) => id,
+        };
+        let (kept, withdrawn): (Vec<_>, Vec<_>) =
+            [Permission::Read, Permission::Write, Permission::ReadAcl, Permission::WriteAcl]
+                .into_iter()
+                .filter(|part| [*part, Permission::FullControl].contains(&grant.permission))
+                .partition(|part| self.keeps(scope, format!("acl {} {grantee}", *part as u8)));
+
+        if withdrawn.is_empty() {
+            return vec![grant.clone()];
+        }
+        kept.into_iter().map(|permission| Grant { to: grant.to.clone(), permission }).collect()
     }
 
     fn replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
