@@ -163,8 +163,10 @@ def test_revocations_that_only_the_old_cell_knows_apply_when_it_returns(fleet):
     fleet.run("account", "failover", account.id, "--yes")
     users.assert_revoked()
     fleet.run("account", "rewind", account.id, "--at", before_return, "--yes")
-    # The rewind has undone a tag, which another account may test.
-    assert account.iam.list_user_policies(UserName="unauthorised")["PolicyNames"] == ["BulkheadRestrictions"]
+    assert account.iam.list_user_policies(UserName="unauthorised")["PolicyNames"] == []
+    # Another account may test the tag, so both of its values count.
+    both = tags(floor="2", **{"bulkhead:earlier:floor": "bulkhead:none"})
+    assert account.iam.list_user_tags(UserName="unauthorised")["Tags"] == both
     users.assert_revoked()
 
 
