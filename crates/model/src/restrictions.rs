@@ -99,6 +99,11 @@ pub enum Subject {
 }
 
 impl Subject {
+    /// Records that objects were copied between two buckets while the account lacked changes.
+    pub fn copy(source: &str, destination: &str, epoch: Epoch) -> Self {
+        Self::Denial { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
+    }
+
     /// Whether the entry records a loss of data, and withdraws no access.
     pub fn is_loss(&self) -> bool {
         matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })

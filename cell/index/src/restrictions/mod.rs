@@ -243,11 +243,6 @@ pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) ->
     Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
 }
 
-/// Records that objects were copied between two buckets while the account lacked changes.
-pub(crate) fn copy_subject(source: &str, destination: &str, epoch: Epoch) -> Subject {
-    Subject::Denial { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
-}
-
 /// Whether a copy between two buckets of the account needs a [`RestrictCommand::RecordCopy`] first.
 pub fn must_record_copy(
     view: &dyn Reader,
@@ -259,7 +254,7 @@ pub fn must_record_copy(
         return Ok(!is_paused(view, account, ItemKind::ObjectTags, destination)?);
     }
     let Some(epoch) = recording_epoch(view, account)? else { return Ok(false) };
-    Ok(lacks_changes(view, account)? && entry(view, account, &copy_subject(source, destination, epoch))?.is_none())
+    Ok(lacks_changes(view, account)? && entry(view, account, &Subject::copy(source, destination, epoch))?.is_none())
 }
 
 pub fn withdrawn(view: &dyn Reader, account: AccountId) -> Result<Vec<Withdrawn>, StoreError> {

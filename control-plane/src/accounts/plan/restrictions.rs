@@ -7,7 +7,7 @@ use crate::{
     directory::{Directory, DirectoryError, format::V13, read},
 };
 use bulkhead_model::{
-    AccountId, CellId, Timestamp,
+    AccountId, CellId, Epoch, Timestamp,
     restrictions::{Restrictions, Subject},
     tombstone::{Deleted, Tombstone},
 };
@@ -132,6 +132,9 @@ pub async fn pass_on_tag_changes(
             && bucket == source
         {
             entries.impose(Subject::ObjectTags { bucket: destination.into(), epoch: *epoch }, cx.env.clock.wall());
+        } else if let Subject::LostChanges { .. } = subject {
+            // The backup may be older than a missing change of any epoch.
+            entries.impose(Subject::copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall());
         }
     }
 

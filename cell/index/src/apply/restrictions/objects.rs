@@ -151,7 +151,13 @@ pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: T
 /// Applies restrictions that the account's objects do not reflect.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
     let mut items = affected(draft, account, new)?;
-    items.extend(copies_of_outdated_tags(draft, account, new)?);
+    for copy in copies_of_outdated_tags(draft, account, new)? {
+        // A deleted bucket cannot be paused, but may come back.
+        impose(draft, account, keys::buckets::name(&copy.name)?, copy.kind)?;
+        draft.put(keys::restrictions::unreported(account), &());
+        items.push(copy);
+    }
+
     for item in items.iter().filter(|item| item.kind == ItemKind::ObjectProtection) {
         if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(&item.name)?))?
             && bucket.owner == account
@@ -172,7 +178,7 @@ pub(super) fn record_copy(
 ) -> Result<(), StoreError> {
     let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
     if !restrictions::is_paused(draft.view(), account, ItemKind::ObjectTags, source)? {
-        return super::impose(draft, account, [restrictions::copy_subject(source, destination, epoch)]);
+        return super::impose(draft, account, [Subject::copy(source, destination, epoch)]);
     }
 
     super::impose(draft, account, [Subject::ObjectTags { bucket: destination.into(), epoch }])?;
@@ -195,7 +201,7 @@ fn copies_of_outdated_tags(draft: &Draft<'_>, account: AccountId, new: &Restrict
             if let Subject::Denial { what, .. } = subject
                 && let Some((destination, epoch)) = what.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > changed_in)
-                && *subject == restrictions::copy_subject(&source, destination, epoch)
+                && *subject == Subject::copy(&source, destination, epoch)
                 && found.insert(destination.to_owned())
             {
                 pending.push((destination.into(), changed_in));

@@ -18,6 +18,7 @@ use crate::{
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
     record::Bucket,
+    replication::Replication,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
@@ -95,6 +96,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         let own = rows.iter().filter(|row| row.account == account);
         let mut changed = changed_grants(draft, account, own.clone(), source)?;
         changed.extend(deleted_identities(draft, own.clone())?);
+        changed.extend(ended_replication(draft, own.clone())?);
         let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
         if source == Source::Request
             && is_inherited
@@ -353,6 +355,25 @@ fn deleted_identities<'r>(
             changes.push((Subject::RoleSessions(id.clone()), true));
         }
         changes.push((Subject::Denial { scope: id, what: DENY_ALL.into() }, true));
+    }
+    Ok(changes)
+}
+
+/// A late change of tags must also reach the replicas that a removed rule has made.
+fn ended_replication<'r>(
+    draft: &Draft<'_>,
+    rows: impl Iterator<Item = &'r ItemRow>,
+) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let mut changes = Vec::new();
+    for ItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ItemKind::Replication) {
+        if let Some(old) = draft.stored(*family, key)?
+            && restrictions::lacks_changes(draft.view(), *account)?
+            && let Some(epoch) = restrictions::recording_epoch(draft.view(), *account)?
+        {
+            let source = buckets::name(&item.name)?;
+            let rules = format::decode::<Replication>(&old)?.rules;
+            changes.extend(rules.iter().map(|rule| (Subject::copy(&source, &rule.destination.bucket, epoch), true)));
+        }
     }
     Ok(changes)
 }
