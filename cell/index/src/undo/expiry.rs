@@ -35,7 +35,8 @@ pub fn due(
         if keys::undo::rewinding(account).get(view)?.is_some() {
             continue;
         }
-        let (window, presence) = (kept_window(view, account)?, residence::of(view, account)?.presence);
+        let window = kept_window(view, account)?;
+        let presence = residence::of(view, account)?.presence;
         let is_served = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),

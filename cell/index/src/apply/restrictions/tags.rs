@@ -51,7 +51,7 @@ pub(super) fn demote_labels(
     Ok(())
 }
 
-/// What makes a resource count as shared with other accounts.
+/// The settings that decide whether a resource counts as shared with other accounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sharing {
     Policy,
