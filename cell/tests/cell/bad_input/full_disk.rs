@@ -33,6 +33,12 @@ impl Disk {
         is_there.then_some(Self(point))
     }
 
+    fn has_open_store(&self) -> bool {
+        let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux").flatten();
+        let mut files = descriptors.flat_map(|descriptor| descriptor.path().read_link());
+        files.any(|file| file.starts_with(&self.0) && file.ends_with("LOCK"))
+    }
+
     /// Uses up all free space.
     fn fill(&self) {
         let file = File::create(self.0.join("filler")).expect("a name takes no space");
@@ -84,10 +90,27 @@ async fn restart_on_full_disk(bytes_beyond_reserve: u64) {
     for life in 1..=3 {
         let env = Env::system();
         let started = Node::start(config.clone(), env, Metrics::detached()).await;
-        let node = started.unwrap_or_else(|error| panic!("in life {life}: {error}"));
+        let node = started.unwrap_or_else(|error| panic!("in life {life}: {error:?}"));
+        if life == 1 {
+            let reserved = config.file.data.join("start-room");
+            until("space is reserved", || reserved.metadata().is_ok_and(|file| file.len() > 0)).await;
+        }
+
         node.stop(Duration::from_secs(10)).await;
+        // Unlike the exit of a process, stopping a node closes its stores in the background.
+        until("the stores are closed", || !disk.has_open_store()).await;
         if life == 1 {
             disk.fill();
         }
     }
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let mut interval = tokio::time::interval(Duration::from_millis(20));
+    let polling = async {
+        while !condition() {
+            interval.tick().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(what);
 }

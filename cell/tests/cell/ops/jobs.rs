@@ -54,12 +54,21 @@ async fn copies_that_were_lost_are_found_and_made_anew() {
     let all = held(&cell.nodes[0]);
     cell.nodes[0].cell.chunks.local().free(&all);
     cell.nodes[1].cell.chunks.local().free(&all[..1]);
-    let figures: Vec<_> = cell.nodes.iter().map(look_after).collect();
+
+    // The other nodes start later, because they may still have queued some of these copies for repair.
+    let figures = look_after(&cell.nodes[0]);
+    until("the first node has repaired itself", &cell.nodes[0], || {
+        held(&cell.nodes[0]) == all && figures.snapshot().repair.copies >= 9
+    })
+    .await;
+    for node in &cell.nodes[1..] {
+        look_after(node);
+    }
+
     for node in &cell.nodes {
         until("the copies are back", node, || held(node) == all && node.cell.chunks.repairs().is_empty()).await;
     }
-    assert!(figures[0].snapshot().repair.copies >= 8, "another node may have made one of them");
-    assert_eq!(figures[0].snapshot().freed.bytes, 0);
+    assert_eq!(figures.snapshot().freed.bytes, 0);
     for chunk in all {
         let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
         let health = cell.nodes[0].cell.chunks.local().verify(chunk, deadline).await;
