@@ -81,8 +81,12 @@ impl Object {
     /// The named key that this version needs, and the end of its `COMPLIANCE` retention. `None` unless it has both.
     pub fn locked_key(&self) -> Option<(NamedKeyId, Timestamp)> {
         let retention = self.marks.retention.filter(|retention| retention.mode == RetentionMode::Compliance)?;
+        Some((self.named_key()?, retention.until))
+    }
+
+    pub fn named_key(&self) -> Option<NamedKeyId> {
         match &self.encryption.as_ref()?.kind {
-            KeyKind::Named(named) => Some((named.key, retention.until)),
+            KeyKind::Named(named) => Some(named.key),
             KeyKind::Account | KeyKind::Customer { .. } => None,
         }
     }

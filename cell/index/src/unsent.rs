@@ -56,6 +56,14 @@ pub struct Origin {
     pub replica: Option<Status>,
 }
 
+impl Origin {
+    /// Whether the owner of this replica had set the legal hold that the `present` one has only from its source.
+    pub fn takes_over_hold(&self, has_hold: bool, present: &Object) -> bool {
+        let is_held_by_source = |status: Option<Status>| status.is_some_and(|status| status.is_held_by_source());
+        has_hold && !is_held_by_source(self.replica) && is_held_by_source(present.replication)
+    }
+}
+
 impl Record for Origin {
     const WHAT: &'static str = "the origin of a kept version";
     const NEWEST: u8 = format::V15;

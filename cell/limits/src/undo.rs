@@ -7,6 +7,8 @@ use std::time::Duration;
 /// How often the leader looks whether the cell needs the room of undo logs, and how often it goes through all for records whose time is over.
 pub const UNDO_LOOK: Duration = Duration::from_secs(2);
 pub const UNDO_SCAN_EVERY: Duration = Duration::from_secs(10);
+/// The time that an operator has to rewind an account after resuming it, before its old records expire.
+pub const KEPT_AFTER_SUSPENSION: Duration = Duration::from_hours(24);
 /// Records are deleted this long after their time, so that one command deletes many.
 pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 /// Records and their blobs that one command deletes. The last record may have more blobs.

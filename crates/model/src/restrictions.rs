@@ -104,6 +104,11 @@ impl Subject {
         Self::Denial { scope: format!("bucket {source} copies"), what: format!("{destination} {}", epoch.0) }
     }
 
+    /// The scope of a grant or a denial.
+    pub fn scope(&self) -> Option<&str> {
+        if let Self::Grant { scope, .. } | Self::Denial { scope, .. } = self { Some(scope) } else { None }
+    }
+
     /// Whether the entry records a loss of data, and withdraws no access.
     pub fn is_loss(&self) -> bool {
         matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })

@@ -14,6 +14,8 @@ pub const PREFIXES: [&str; 4] =
     ["bulkhead:earlier:", "bulkhead:earlier-2:", "bulkhead:earlier-3:", "bulkhead:earlier-4:"];
 /// The saved value of a tag that did not exist.
 pub const ABSENT: &str = "bulkhead:none";
+/// Stands for more values than can be saved. Conditions on the tag then hold in a `Deny` and fail in an `Allow`.
+pub const UNKNOWN: &str = "bulkhead:unknown";
 /// The tag that lists the aliases which a KMS key has lost, separated by spaces.
 pub const ALIASES: &str = "bulkhead:earlier-aliases";
 
@@ -83,5 +85,6 @@ impl Values for Tags<'_> {
 
     fn is_unknown(&self, key: &Key) -> bool {
         self.values.is_unknown(key)
+            || self.prefix.and_then(|prefix| self.earlier(key, prefix)).is_some_and(|values| values == [UNKNOWN])
     }
 }

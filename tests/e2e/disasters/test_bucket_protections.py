@@ -1,10 +1,15 @@
 """A bucket's lifecycle rules and its block of SSE-C meet changes that were lost."""
 
 import pytest
-from support.disasters import lose
+from support.disasters import lose, rewind_target
 from support.errors import DENIED, outcome
 from support.fleet import one_cell, read
-from support.unsent import bring_back_first_cell, fail_over_unnoticed, merge
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+    force_failback,
+    merge,
+)
 
 pytestmark = [pytest.mark.release, one_cell]
 OBJECT = {"Bucket": "data", "Key": "k"}
@@ -53,3 +58,47 @@ def test_late_block_lists_the_bucket_for_review(fleet, account):
     bring_back_first_cell(fleet)
 
     assert fleet.json("account", "timers", account.id)[0]["outdated_protection"] == ["bucket data"]
+
+
+def test_merge_skips_a_version_whose_encryption_the_bucket_blocks(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(**OBJECT, Body=b"first")
+    block(account, "NONE")
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: block(account, "SSE-C"))
+    account.s3.put_object(**OBJECT, Body=b"second", SSECustomerAlgorithm="AES256", SSECustomerKey="x" * 32)
+
+    force_failback(fleet, account)
+
+    assert "which the bucket blocks" in merge(fleet, account)["k"]
+    assert read(account.s3, "data", "k") == b"first"
+
+
+def test_objects_that_were_overwritten_despite_unsent_versioning_survive_a_forced_failback(fleet, account):
+    s3 = account.s3
+    bodies = [b"small", b"large" * 100_000, b"last"]
+    for name in ("data", "plain"):
+        account.bucket(name)
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"}))
+    rewind_target(fleet, account)
+    for body in bodies:
+        for name in ("data", "plain"):
+            s3.put_object(Bucket=name, Key="k", Body=body)
+
+    force_failback(fleet, account)
+
+    assert [one["bucket"] for one in fleet.json("account", "unsent", account.id)["kept"]] == ["data"] * 3 + ["plain"]
+    assert merge(fleet, account) == {}
+    versions = reversed(s3.list_object_versions(Bucket="data")["Versions"])
+    assert [read(s3, "data", "k", VersionId=one["VersionId"]) for one in versions] == bodies
+
+
+def test_rewind_pauses_the_rule_that_would_expire_a_displaced_version(fleet, account):
+    account.bucket("data", versions=True)
+    rule = {"ID": "history", "Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": [rule]})
+
+    lose(fleet, account, lambda: account.s3.put_object(**OBJECT), "rewind")
+
+    assert [paused["rules"] for paused in fleet.json("account", "timers", account.id)[0]["paused_rules"]] == [["history"]]

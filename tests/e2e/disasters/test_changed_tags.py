@@ -153,3 +153,15 @@ def test_bucket_with_acls_keeps_an_untested_tag(fleet, account):
     lose(fleet, account, lambda: account.s3.put_bucket_tagging(Bucket="data", Tagging={"TagSet": tags(level="secret")}), "rewind")
 
     assert {"Key": "level", "Value": "secret"} in account.s3.get_bucket_tagging(Bucket="data")["TagSet"]
+
+
+def test_no_earlier_value_is_forgotten_when_there_is_no_room_for_another(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app", policy(allow(), deny_if("s3:*", {"StringEquals": {"aws:PrincipalTag/kind": "d"}})))
+    iam.tag_user(UserName="app", Tags=tags(kind="e"))
+    saved = {f"bulkhead:earlier{place}:kind": value for place, value in zip(["", "-2", "-3", "-4"], "abcd")}
+    iam.tag_user(UserName="app", Tags=tags(**saved))
+
+    lose(fleet, account, lambda: iam.tag_user(UserName="app", Tags=tags(kind="f")))
+
+    assert outcome(user.s3.list_buckets) == DENIED

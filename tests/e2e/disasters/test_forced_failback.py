@@ -6,7 +6,7 @@ from support.fleet import one_cell, wait
 from support.identities import create_user
 from support.policies import allow, policy, tags
 from support.sessions import assume, client, role, tenant
-from support.unsent import fail_over_unnoticed, force_failback
+from support.unsent import fail_over, fail_over_unnoticed, force_failback
 
 pytestmark = [pytest.mark.release, one_cell]
 
@@ -58,7 +58,7 @@ def test_session_that_a_deleted_key_obtained_in_the_other_cell_ends(fleet):
     assert "sessions and share links" in fleet.run("account", "timers", account.id).output
 
 
-def test_tagging_a_queue_does_not_withdraw_its_unsent_policy(fleet, account):
+def test_other_changes_of_a_queue_do_not_withdraw_its_unsent_policy(fleet, account):
     sqs = account.client("sqs")
     url = sqs.create_queue(QueueName="jobs")["QueueUrl"]
     user = create_user(account, "app")
@@ -66,6 +66,7 @@ def test_tagging_a_queue_does_not_withdraw_its_unsent_policy(fleet, account):
     fleet.standby(account)
     fail_over_unnoticed(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": grant}))
     sqs.tag_queue(QueueUrl=url, Tags={"cost": "1"})
+    sqs.set_queue_attributes(QueueUrl=url, Attributes={"MessageRetentionPeriod": "600"})
 
     force_failback(fleet, account)
 
@@ -98,3 +99,43 @@ def test_restated_retention_period_overrides_an_unsent_one(fleet, account):
     force_failback(fleet, account)
 
     assert sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(long))["Attributes"] == long
+
+
+def test_unsubscribing_and_deleting_a_group_withdraw_unsent_access(fleet, account):
+    iam, sns = account.client("iam"), account.client("sns")
+    user = create_user(account, "app")
+    iam.create_group(GroupName="dev")
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    account.client("sqs").create_queue(QueueName="feed")
+    subscription = {}
+    fleet.standby(account)
+
+    def grant():
+        iam.put_group_policy(GroupName="dev", PolicyName="own", PolicyDocument=policy(allow()))
+        iam.add_user_to_group(GroupName="dev", UserName="app")
+        subscription.update(sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=f"arn:aws:sqs:us-east-1:{account.id}:feed"))
+
+    fail_over_unnoticed(fleet, account, grant)
+    iam.delete_group(GroupName="dev")
+    sns.unsubscribe(SubscriptionArn=subscription["SubscriptionArn"])
+
+    force_failback(fleet, account)
+
+    assert (outcome(user.s3.list_buckets), sns.list_subscriptions()["Subscriptions"]) == (DENIED, [])
+
+
+def test_session_that_exceeds_an_unsent_maximum_duration_ends(fleet):
+    account = tenant(fleet, "data")
+    user = create_user(account, "app", policy(allow()))
+    arn = role(account)
+    name = arn.split("/")[1]
+    account.iam.update_role(RoleName=name, MaxSessionDuration=43200)
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.iam.update_role(RoleName=name, MaxSessionDuration=3600))
+    session = client(account, assume(user.client("sts"), arn, DurationSeconds=43200))
+
+    fleet.nodes("kill", "c3")
+    fleet.nodes("start", "c1")
+    fail_over(fleet, account, "c1")
+
+    assert outcome(session.list_buckets) == "InvalidToken"

@@ -3,6 +3,7 @@
 import pytest
 from support.disasters import back_up, write_off
 from support.fleet import moment, one_cell, read, wait
+from support.unsent import bring_back_first_cell, fail_over_without
 
 pytestmark = pytest.mark.release
 
@@ -42,3 +43,14 @@ def test_rewind_pauses_the_deletion_of_a_key_that_restored_objects_need(fleet, a
     report = fleet.run("account", "rewind", account.id, "--at", before, "--bucket", "data", "--yes").output
 
     assert "These deletions are paused" in report
+
+
+@one_cell
+def test_saving_an_unsent_write_pauses_the_deletion_of_its_key(fleet, account, key):
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: account.s3.put_object(Bucket="data", Key="late", ServerSideEncryption="aws:kms", SSEKMSKeyId=key))
+    account.client("kms").schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
+
+    bring_back_first_cell(fleet)
+
+    assert "These deletions are paused" in fleet.run("account", "timers", account.id).output

@@ -11,6 +11,12 @@ from support.disasters import (
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read, wait
 from support.sessions import anonymous
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+    force_failback,
+    merge,
+)
 
 pytestmark = [pytest.mark.release, one_cell]
 
@@ -75,3 +81,19 @@ def test_grant_that_was_lowered_from_full_control_keeps_its_rest(fleet, account)
     lose(fleet, account, lambda: account.s3.put_bucket_acl(Bucket="data", GrantRead=grantee), "rewind")
 
     assert [outcome(call, Bucket="data") for call in (partner.list_objects_v2, partner.get_bucket_acl)] == [OK, DENIED]
+
+
+@pytest.mark.parametrize("fails_back", [False, True])
+def test_public_acl_that_an_unsent_block_would_have_refused_grants_nothing(fleet, account, fails_back):
+    block = {"BlockPublicAcls": True}
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.s3.put_public_access_block(Bucket="data", PublicAccessBlockConfiguration=block))
+    account.s3.put_object(Bucket="data", Key="c", Body=b"x", ACL="public-read")
+
+    if fails_back:
+        force_failback(fleet, account)
+    else:
+        bring_back_first_cell(fleet)
+
+    assert merge(fleet, account) == {}
+    assert [read(s3, "data", "c") for s3 in (account.s3, anonymous(fleet))] == [b"x", DENIED]

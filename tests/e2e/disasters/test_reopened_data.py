@@ -1,7 +1,7 @@
 """A recovery combines changes that each kept data closed."""
 
 import pytest
-from support.disasters import health, lose
+from support.disasters import back_up, fetch_restrictions, health, lose, write_off
 from support.errors import DENIED
 from support.fleet import one_cell, read, wait
 from support.identities import create_user
@@ -148,3 +148,35 @@ def test_object_that_is_renamed_while_its_tags_are_paused_stays_denied(fleet, ac
     assert get(user) == DENIED
     account.s3.copy_object(Bucket="archive", Key="k", CopySource="data/k")
     assert read(user.s3, "archive", "k") == DENIED, said(fleet, account)
+
+
+@pytest.mark.release
+@one_cell
+def test_key_that_was_enabled_while_a_revocation_was_missing_is_listed(fleet, account, iam, user):
+    key = {"UserName": "app", "AccessKeyId": user.key["access_key_id"]}
+    iam.update_access_key(**key, Status="Inactive")
+
+    diverge(fleet, account, lambda: None, lambda: iam.update_access_key(**key, Status="Active"))
+
+    assert key["AccessKeyId"] in fleet.run("account", "timers", account.id).output
+
+
+@pytest.mark.release
+@one_cell
+def test_denial_that_was_repeated_after_its_lost_removal_survives_a_restore(fleet, account, iam, user):
+    name = {"UserName": "app", "PolicyName": "closed"}
+    back_up(fleet, account)
+    fleet.run("backup", "stop", account.id)
+    iam.put_user_policy(**name, PolicyDocument=policy(deny("s3:*")))
+    diverge(fleet, account, lambda: iam.delete_user_policy(**name), lambda: None)
+    fetch_restrictions(fleet, account)
+    iam.put_user_policy(**name, PolicyDocument=policy(deny("s3:*")))
+    fetch_restrictions(fleet, account)
+    fleet.run("account", "standby", "remove", account.id, "c1")
+    wait("the removal", lambda: fleet.json("account", "standby") == [])
+    write_off(fleet, "c3")
+
+    wait("the restore", lambda: fleet.run("backup", "restore", account.id, "--to", "c1", "--yes"))
+
+    account.assert_holds("data", {"k": BODY})
+    assert get(user) == DENIED

@@ -95,6 +95,7 @@ fn restored(
         return Ok(());
     }
     restrictions::objects::inherit_from_earlier_bucket(draft, &state.name, object.modified)?;
+    super::timers::pause_deletion_of_key(draft, state.owner, &object)?;
     let kinds = [ItemKind::ObjectTags, ItemKind::ObjectProtection];
     restrictions::objects::restrict_revived(draft, state.owner, &state.name, &kinds, object.modified)?;
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };

@@ -10,7 +10,7 @@ use crate::{
     apply::restrictions::protections,
     command::{BucketChange, Condition, Done, Refusal},
     copy,
-    encryption::{KeyKind, NamedKeyId},
+    encryption::NamedKeyId,
     format,
     identity::{Identity, UserKey},
     keys::{
@@ -368,8 +368,9 @@ impl Rewinder<'_, '_> {
     }
 
     fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
-        let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
-        let (Some(KeyKind::Named(named)), Some(managed)) = (kind, self.rewind.managed_key) else { return Ok(false) };
-        Ok(named.key != managed && self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
+        let Some((key, managed)) = object.and_then(Object::named_key).zip(self.rewind.managed_key) else {
+            return Ok(false);
+        };
+        Ok(key != managed && self.draft.get(&keys::named_keys::key(self.account, key))?.is_none())
     }
 }

@@ -6,11 +6,12 @@ use super::{Decision, buckets, draft::Draft, identities, queues};
 use crate::{
     command::{BucketChange, Refusal},
     copy,
+    encryption::NamedKeyId,
     format::V15,
     keys,
     lifecycle::Lifecycle,
     named_key::KeyState,
-    record::BucketId,
+    record::{BucketId, Object},
     restrictions::{Item, ItemKind, Paused},
     unsent,
 };
@@ -34,12 +35,19 @@ pub(super) fn pause_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<(
 }
 
 pub(super) fn pause_key_deletions(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    for id in keys::named_keys::ids(draft.view(), account)? {
-        let state = draft.get(&keys::named_keys::key(account, id))?.map(|key| key.state);
-        if draft.cell_format >= V15 && matches!(state, Some(KeyState::PendingDeletion(_))) {
-            let item = Item::new(ItemKind::KeyDeletion, id.0);
-            draft.put(keys::restrictions::paused(account, &item), &Paused(item));
-        }
+    keys::named_keys::ids(draft.view(), account)?.into_iter().try_for_each(|id| pause_key_deletion(draft, account, id))
+}
+
+/// The tenant may have thought that the key was unused while this object was missing.
+pub(super) fn pause_deletion_of_key(draft: &mut Draft<'_>, account: AccountId, object: &Object) -> Decision<()> {
+    object.named_key().map_or(Ok(()), |id| pause_key_deletion(draft, account, id))
+}
+
+fn pause_key_deletion(draft: &mut Draft<'_>, account: AccountId, id: NamedKeyId) -> Decision<()> {
+    let state = draft.get(&keys::named_keys::key(account, id))?.map(|key| key.state);
+    if draft.cell_format >= V15 && matches!(state, Some(KeyState::PendingDeletion(_))) {
+        let item = Item::new(ItemKind::KeyDeletion, id.0);
+        draft.put(keys::restrictions::paused(account, &item), &Paused(item));
     }
     Ok(())
 }
@@ -70,6 +78,17 @@ pub(super) fn pause_rules(draft: &mut Draft<'_>, account: AccountId) -> Decision
 pub(super) fn pause_rules_of(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
     let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
     let paused = lifecycle.revived(None);
+    set_rules(draft, bucket, Lifecycle { paused, ..lifecycle })
+}
+
+/// Pauses the rules that could expire a version which a recovery has made noncurrent.
+pub(super) fn pause_expiry_of_history(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
+    let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
+    let expiring = lifecycle.rules.iter().filter(|rule| rule.is_enabled && rule.noncurrent.is_some());
+    let paused = BTreeSet::from_iter(expiring.map(|rule| rule.id.clone()).chain(lifecycle.paused.clone()));
+    if draft.cell_format < V15 || paused == lifecycle.paused {
+        return Ok(());
+    }
     set_rules(draft, bucket, Lifecycle { paused, ..lifecycle })
 }
 

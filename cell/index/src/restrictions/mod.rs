@@ -7,6 +7,7 @@ pub(crate) mod attributes;
 mod conditions;
 pub(crate) mod grants;
 mod inherited;
+pub(crate) mod predecessors;
 pub mod requests;
 pub(crate) mod revocations;
 mod rules;
@@ -189,7 +190,18 @@ pub fn since(view: &dyn Reader, account: AccountId, past: Timestamp) -> Result<R
 /// Whether another cell or a backup may have changes of the account that this cell lacks. A request that changes
 /// nothing here may then still withdraw access that they grant.
 pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(losses(view, account)?.any(|loss| !loss.entry.is_lifted))
+    Ok(lacks_changes_since(view, account)?.is_some())
+}
+
+/// The time of the first recovery whose lost changes are still missing.
+pub fn lacks_changes_since(view: &dyn Reader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
+    let missing = losses(view, account)?.filter(|loss| !loss.entry.is_lifted);
+    Ok(missing.map(|loss| loss.entry.imposed.min(loss.applied)).min())
+}
+
+/// Whether the account has ever lost changes. Its rows may then have denials that its record shows as lifted.
+pub fn was_recovered(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(losses(view, account)?.next().is_some())
 }
 
 /// The epoch under which a served account records its changes. The time of the last loss is added, because the recovery

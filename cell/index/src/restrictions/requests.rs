@@ -46,9 +46,13 @@ pub fn member_removed(user: String, group: &str) -> Vec<Subject> {
 /// Withdraws the statements that only another cell has in an inline policy. Takes the identity before the request, and
 /// the new document, which is empty for a deletion.
 pub fn inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Subject> {
-    let scope = inline_scope(&identity.id, name);
     let earlier = identity.policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
-    let all = earlier.chain([document]).flat_map(|text| Document::parse(text).statements);
+    policy_set(inline_scope(&identity.id, name), earlier.chain([document]))
+}
+
+/// Withdraws all statements of a scope except those in the documents.
+pub fn policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Subject> {
+    let all = documents.flat_map(|text| Document::parse(text).statements);
     let kept = all.filter(|one| !statements::is_denial(one));
     let kept = kept.map(|one| remainder(&scope, ANY_STATEMENT, &statements::canonical(&one)));
     BTreeSet::from_iter(kept)
@@ -65,9 +69,13 @@ pub fn session_duration_set(role_id: &str, seconds: u32) -> Vec<Subject> {
     vec![Subject::Denial { scope: format!("{role_id}{SESSION_DURATION}"), what: seconds.to_string() }]
 }
 
-/// Withdraws all grants of a topic or an identity provider, including those that only another cell has.
+/// Withdraws all grants of a group, a topic or an identity provider, including those that only another cell has.
 pub fn deleted(resource: &str) -> Vec<Subject> {
     [ANY, ANY_STATEMENT].map(|what| Subject::Grant { scope: resource.into(), what: what.into() }).into()
+}
+
+pub fn unsubscribed(topic: &str, id: &str) -> Vec<Subject> {
+    vec![Subject::Grant { scope: format!("topic {topic}"), what: format!("subscription id {id}") }]
 }
 
 pub fn session_issued(policy: &str) -> Vec<Subject> {

@@ -4,7 +4,7 @@
 //! arrives, and shows that the access has worked for too long.
 
 use super::{
-    attributes::{LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE},
+    attributes::{LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
     grants::{digest, is_key_deletion},
     statements,
     texts::REFERENCE,
@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 pub const TRUST: &str = " trust";
 /// The end of the scope of the hints that tell in which epochs a key was disabled or a denial was added.
 const EPOCHS: &str = ":epochs";
+const LONG_SESSIONS: &str = "long sessions";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Revocation {
@@ -39,10 +40,11 @@ impl Revocation {
         }
 
         let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
-        let is_permission =
-            ["policy ", "group ", "acl ", "client ", REFERENCE].iter().any(|kind| what.starts_with(kind))
-                || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
-                || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
+        let is_permission = ["policy ", "group ", "acl ", "client ", LONG_SESSIONS, REFERENCE]
+            .iter()
+            .any(|kind| what.starts_with(kind))
+            || [OF_PRINCIPAL, OF_RESOURCE, " acls", " public policies"].iter().any(|kind| scope.ends_with(kind))
+            || what != ANY_STATEMENT && statements::parse(what)["Effect"].is_string();
         is_permission.then(|| {
             scope
                 .strip_suffix(TRUST)
@@ -68,6 +70,20 @@ impl Revocation {
             Self::Other => "revoked permissions",
         }
     }
+}
+
+/// If the changes lower the maximum session duration of a role, returns a subject that counts as a revocation.
+pub fn shortened_sessions(changes: &[(Subject, bool)]) -> Option<(Subject, bool)> {
+    let duration = |is_new: bool| {
+        changes.iter().filter(|(_, is_imposed)| *is_imposed == is_new).find_map(|(subject, _)| {
+            let Subject::Denial { scope, what } = subject else { return None };
+            scope.strip_suffix(SESSION_DURATION).zip(what.parse::<u32>().ok())
+        })
+    };
+
+    let (role, new) = duration(true)?;
+    let (_, old) = duration(false)?;
+    (new < old).then(|| (Subject::Grant { scope: format!("{role}{TRUST}"), what: LONG_SESSIONS.into() }, true))
 }
 
 /// Records the markers for the subjects that a command imposes (true) or lifts.

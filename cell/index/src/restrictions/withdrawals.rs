@@ -3,6 +3,7 @@
 use super::{
     attributes::OF_RESOURCE,
     inherited::Source,
+    predecessors,
     statements::{ANY, allows_part_of, canonical, differences, includes, intersection, parse},
 };
 use bulkhead_model::{
@@ -271,7 +272,9 @@ impl Withdrawals {
     }
 
     pub fn denials(&self, scope: &str) -> impl Iterator<Item = &String> {
-        self.denials.get(scope).into_iter().flatten()
+        let own = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
+        let earlier = self.denials.get(&predecessors::scope(scope)).into_iter().flatten();
+        own.iter().chain(earlier.filter(|denial| !own.contains(denial)))
     }
 
     /// Whether a grant allows some of a withdrawn one, and was not kept at that time.
@@ -311,7 +314,8 @@ impl Withdrawals {
     }
 
     fn of(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
-        self.grants.get(scope).into_iter().flat_map(BTreeMap::values)
+        let earlier = self.grants.get(&predecessors::scope(scope));
+        self.grants.get(scope).into_iter().chain(earlier).flat_map(BTreeMap::values)
     }
 }
 

@@ -156,11 +156,31 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, ObjectChange},
+        restrictions::RestrictCommand,
         testing::{
             MIB, World, account, delete,
             undo::{logged, moment},
         },
     };
+    use bulkhead_model::restrictions::{Restrictions, Subject};
+
+    #[test]
+    fn old_records_are_kept_for_a_day_after_a_suspension() {
+        let mut world = logged(World::new());
+        let mut record = Restrictions::default();
+        world.bucket("b", 1);
+        let mut expires_after = |is_suspended, hours| {
+            record.set(Subject::Suspension, is_suspended, world.time);
+            world.time = world.time.plus(Duration::from_hours(hours));
+            world.must(Command::Restrict(account(1), RestrictCommand::Merge(record.clone())));
+            !due(&world.store, world.time, None, 1).expect("memory").is_empty()
+        };
+
+        assert!(!expires_after(true, 100 * 24));
+        assert!(!expires_after(false, 0));
+        assert!(!expires_after(false, 23));
+        assert!(expires_after(false, 2));
+    }
 
     #[test]
     fn a_shared_blob_counts_as_freed_only_with_its_last_record() {

@@ -15,7 +15,8 @@ use super::{
     rewind::{Page, Target},
 };
 use crate::date;
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_cell_limits::undo::KEPT_AFTER_SUSPENSION;
+use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
 use bulkhead_replica::{Cursor, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -171,10 +172,17 @@ pub fn window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, S
     Ok(cell.undo.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
 }
 
-/// Like [`window`], except that no record expires while the account is suspended or deleted.
+/// Like [`window`], except that no record expires while the account is suspended or deleted, or shortly afterwards.
 pub fn kept_window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, StoreError> {
-    let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);
-    Ok(window(view, account)?.map(|window| if is_suspended { Window { days: u16::MAX, ..window } } else { window }))
+    let mut is_kept = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);
+    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
+    for subject in [Subject::Suspension, Subject::Deletion] {
+        let stored = keys::restrictions::entry(account, &subject).get(view)?;
+        is_kept |=
+            stored.is_some_and(|stored| !stored.entry.is_lifted || now < stored.applied.plus(KEPT_AFTER_SUSPENSION));
+    }
+
+    Ok(window(view, account)?.map(|window| if is_kept { Window { days: u16::MAX, ..window } } else { window }))
 }
 
 /// Why an account cannot be seen as it was at a moment.

@@ -96,7 +96,7 @@ impl Edit<'_> {
         let mut identity = before.clone();
         change(&mut identity)?;
         check_tags(&before.tags, &identity.tags)?;
-        if identity != before || restrictions::lacks_changes(self.view.reader(), self.account)? {
+        if identity != before || restrictions::was_recovered(self.view.reader(), self.account)? {
             self.put(kind, identity.clone());
         }
         Ok(identity)

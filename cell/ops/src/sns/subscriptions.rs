@@ -23,6 +23,7 @@ use bulkhead_cell_index::{
         Destination, MessageId, read,
         topic::{Subscription, Topic},
     },
+    restrictions::requests,
     version::Tags,
     view::IndexView,
 };
@@ -48,6 +49,9 @@ type Summary = [(&'static str, String); 5];
 fn wrong_token() -> OpError {
     invalid("The token is not valid for this topic. Call Subscribe to have it sent again.")
 }
+
+/// No subscription has a longer ARN.
+const ARN_BYTES_MAX: usize = 512;
 
 impl Topics<'_> {
     /// Returns the subscription's ARN, and whether it is confirmed. `origin` is the scheme and host of the `SubscribeURL`.
@@ -177,8 +181,15 @@ impl Topics<'_> {
     /// Also deletes the undelivered messages of a webhook. Succeeds if the subscription does not exist.
     pub async fn unsubscribe(self, arn: &str) -> Result<(), OpError> {
         identities::change(self.cell, self.caller, |edit| {
-            let Some(mut topic) = self.find(edit.view, "sns:Unsubscribe", topic_of(arn)?)? else { return Ok(()) };
-            let Some(at) = position(&topic, arn) else { return Ok(()) };
+            let topic = self.find(edit.view, "sns:Unsubscribe", topic_of(arn)?)?;
+            let Some((at, mut topic)) = topic.as_ref().and_then(|topic| position(topic, arn)).zip(topic) else {
+                return match arn.split(':').collect::<Vec<_>>()[..] {
+                    [.., name, id] if arn.len() <= ARN_BYTES_MAX => {
+                        edit.override_unsent(requests::unsubscribed(name, id))
+                    }
+                    _ => Ok(()),
+                };
+            };
             delete_hidden_queue(edit, topic.subscriptions.remove(at));
             store(edit, topic)
         })

@@ -79,8 +79,15 @@ impl Sqs<'_> {
         }
         self.edit(values, |sqs, edit| {
             let queue = sqs.changed(edit, &sqs.authorised(edit.view, name)?, change)?;
+            let mut stated = stated_attributes(name, change);
+            if matches!(change, Change::SetAttributes(all) if all.iter().any(|(attribute, _)| attribute == "Policy")) {
+                let policy =
+                    queue.iter().flat_map(|queue| &queue.attributes).filter(|(attribute, _)| attribute == "Policy");
+                stated.extend(requests::policy_set(format!("queue {name}"), policy.map(|(_, text)| text.as_str())));
+            }
+
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
-            edit.override_unsent(stated_attributes(name, change))
+            edit.override_unsent(stated)
         })
         .await
     }

@@ -4,7 +4,7 @@
 //! A version with a manifest is [flattened](crate::moves::flatten), so the copy does not depend on any blob that the new cell has.
 
 use super::{
-    permanent,
+    overwritten, permanent,
     rescued::{Id, Rescued},
     search::{self, Summary},
 };
@@ -48,10 +48,10 @@ enum Keys {
 
 impl Moves {
     pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
-        let Summary { place: (bucket, key, id), kept, .. } = call::decode(summary)?;
+        let Summary { place: (bucket, key, id), kept, .. } = Summary::decode(summary)?;
         let view = self.cell.index.read(self.deadline()).await?;
         let state = view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Refusal::NoSuchBucket)?;
-        let object = unsent::version(view.reader(), bucket, &key, id)?.ok_or(Refusal::NoSuchVersion)?;
+        let object = overwritten::find(view.reader(), &(bucket, key.clone(), id))?.ok_or(Refusal::NoSuchVersion)?;
         // The summary comes from a worker, which must not choose where a merge writes the version.
         let kept = search::kept_as(state.name, &key, &object, kept.origin.failed_over)?;
         let (mut account_key, mut secret) = (None, None);
@@ -70,9 +70,9 @@ impl Moves {
         (summary, version): (&[u8], &[u8]),
         chunk: (u128, u32),
     ) -> Result<Chunk, MoveError> {
-        let Summary { place: (bucket, key, id), .. } = call::decode(summary)?;
+        let Summary { place: (bucket, key, id), .. } = Summary::decode(summary)?;
         let Carried { sent, .. } = call::decode(self.key.verify(Message::Unsent, version)?)?;
-        let (stored, view) = self.read(move |view| Ok(unsent::version(view.reader(), bucket, &key, id)?)).await?;
+        let (stored, view) = self.read(move |view| overwritten::find(view.reader(), &(bucket, key, id))).await?;
         self.check_owner(bucket_owner(&view, bucket)?)?;
         self.read_flattened((&view, account), stored, sent, chunk).await
     }

@@ -6,7 +6,7 @@ use bulkhead_cell_index::{
     command::{Command, Refusal},
     encryption::KeyKind,
     format,
-    keys::{objects, within},
+    keys::{buckets, objects, within},
     lifecycle::Day,
     record::{BucketId, Layout, Object},
     replication::ReplicationCommand,
@@ -49,7 +49,14 @@ impl Moves {
                  can read the bucket may read this version, use --allow-sse-s3 to merge it with SSE-S3",
             ));
         }
-        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Named(_))) {
+        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }))
+            && let Some(own) = buckets::by_name(&kept.bucket).get(view.reader())?.filter(|own| own.owner == account)
+            && !own.encryption.allows_customer_keys
+            && unsent::version(view.reader(), own.id, &kept.key, kept.origin.version.id)?.is_none()
+        {
+            return Err(permanent("the version uses SSE-C, which the bucket blocks; allow SSE-C on the bucket first"));
+        }
+        if object.named_key().is_some() {
             self.secret_of(&view, account, &object).await?;
         }
         match self.execute(Command::Replica(ReplicationCommand::MergeUnsent { bucket, id })).await {

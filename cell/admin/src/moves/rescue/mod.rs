@@ -3,6 +3,7 @@
 mod carry;
 mod kept;
 mod messages;
+mod overwritten;
 pub(super) mod rescued;
 pub mod search;
 

@@ -56,7 +56,7 @@ impl Rescued {
             let id = if let Some(summary) = candidate.summary.strip_prefix(messages::MARK) {
                 call::decode::<messages::Summary>(summary)?.id()
             } else {
-                let search::Summary { kept, etag, .. } = call::decode(&candidate.summary)?;
+                let search::Summary { kept, etag, .. } = search::Summary::decode(&candidate.summary)?;
                 Id::of_version(&kept, &etag)
             };
             let key = Self::key(view, account, id)?;

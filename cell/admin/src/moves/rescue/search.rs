@@ -2,7 +2,7 @@
 
 use super::{
     messages::{self, Messages},
-    permanent,
+    overwritten, permanent,
 };
 use crate::moves::{error::MoveError, export::bucket_from};
 use bulkhead_cell_index::{
@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
     residence::{self, Position},
     restrictions::StoredRestriction,
     unsent::{self, Kept, Locks, Origin},
-    version::VersionId,
+    version::{VersionId, Versioning},
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
@@ -40,6 +40,12 @@ pub(super) struct Summary {
     pub kept: Kept,
     pub etag: Etag,
     locks: Locks,
+}
+
+impl Summary {
+    pub fn decode(bytes: &[u8]) -> Result<Self, call::Failure> {
+        call::decode(bytes.strip_prefix(overwritten::MARK).unwrap_or(bytes))
+    }
 }
 
 /// The next versions and messages of a fenced account or a copy that may not have been sent.
@@ -70,15 +76,20 @@ pub fn candidates<R: Reader>(
     let mut found = Vec::new();
     for place in places {
         let (bucket, key, id) = &place;
-        // A version that the tenant has deleted or overwritten since is not kept.
         let Some(state) = view.bucket_state(*bucket)? else { continue };
-        let Some(object) = unsent::version(reader, *bucket, key, *id)? else { continue };
+        let (object, mark) = match unsent::version(reader, *bucket, key, *id)? {
+            Some(object) => (Some(object), &[][..]),
+            None => (overwritten::in_log(reader, &place)?, overwritten::MARK),
+        };
+        // Any other version that the tenant has deleted or overwritten since is not kept.
+        let Some(object) = object else { continue };
+
         let kept = kept_as(state.name, key, &object, failed_over)?;
         let version = version_id::show(kept.origin.version.name());
         let name = format!("{}/{} (version {version})", kept.bucket, kept.key.escape_debug());
         let locks = Locks::of(&object.marks, now);
         let summary = call::encode(&Summary { place, kept, etag: object.etag, locks });
-        found.push(Candidate { name, is_locked: locks.is_locked(), summary });
+        found.push(Candidate { name, is_locked: locks.is_locked(), summary: [mark, &summary].concat().into() });
     }
     found.extend(messages.candidates(reader, account, epoch, failed_over)?);
     Ok(Candidates { found, next })
@@ -166,6 +177,14 @@ fn in_buckets(
         return Ok((places, keys::queues::totals(account).get(view)?.map(|_| Search::Messages { from: 0 })));
     };
     let after = after.filter(|_| name == from);
+    // Bucket names contain no zero byte, so this sorts just before the next bucket.
+    let next_bucket = Search::All { bucket: format!("{name}\0"), after: None };
+    let in_log = |position| Search::All { bucket: name.clone(), after: Some((keys::replays::FAMILY.index, position)) };
+    if let Some((_, position)) = after.as_ref().filter(|(family, _)| *family == keys::replays::FAMILY.index) {
+        let rest = overwritten::scan(view, account, &name, position, &mut places)?;
+        return Ok((places, Some(rest.map_or(next_bucket, in_log))));
+    }
+
     let rows =
         copy::contents(view, bucket.id, after.as_ref().map(|(family, key)| (*family, &key[..])), UNSENT_PER_CALL)?;
     for row in &rows {
@@ -173,8 +192,8 @@ fn in_buckets(
     }
     let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
         Some(last) => Search::All { bucket: name, after: Some((last.family, last.key.clone())) },
-        // Bucket names contain no zero byte, so this sorts just before the next bucket.
-        None => Search::All { bucket: format!("{name}\0"), after: None },
+        None if overwritten::since(view, &name)?.is_some() => in_log(Bytes::new()),
+        None => next_bucket,
     };
     Ok((places, Some(next)))
 }
@@ -210,9 +229,20 @@ pub fn lacking<R: Reader>(
             }
             continue;
         }
-        let Summary { kept, etag, locks, .. } = call::decode(&candidate.summary)?;
+        let Summary { kept, etag, locks, .. } = Summary::decode(&candidate.summary)?;
+        if candidate.summary.starts_with(overwritten::MARK) {
+            let bucket = keys::buckets::by_name(&kept.bucket).get(view.reader())?;
+            if bucket.is_none_or(|bucket| bucket.owner != account || bucket.mode.versioning != Versioning::Enabled) {
+                continue;
+            }
+        }
+
         // The deposed cell has already decided which retention periods have expired, so the local clock is not used.
-        let is_it = |own: &Object| own.etag == etag && Locks::of(&own.marks, Timestamp::default()).covers(locks);
+        let is_it = |own: &Object| {
+            own.etag == etag
+                && Locks::of(&own.marks, Timestamp::default()).covers(locks)
+                && !kept.origin.takes_over_hold(locks.legal_hold, own)
+        };
         if !unsent::instances(view.reader(), account, &kept)?.iter().any(is_it) {
             lacking.push(candidate);
         }

@@ -2,6 +2,8 @@
 
 pub(super) mod objects;
 pub(super) mod protections;
+mod recreated;
+mod rewound;
 mod rows;
 mod sessions;
 mod sources;
@@ -18,7 +20,7 @@ use crate::{
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        requests, revocations, texts, withdrawals,
+        predecessors, requests, revocations, texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -144,7 +146,9 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         Subject::Forgotten => has_missed_forgotten(&own, entry.imposed),
         // The settings also close a deleted account.
         Subject::Suspension => !entry.is_lifted || own.is_imposed(subject) == Some(true),
-        _ => true,
+        _ => predecessors::original(subject)
+            .and_then(|original| own.get(&original))
+            .is_none_or(|known| known.imposed < entry.imposed),
     });
     restrict_credentials(draft, account, &new)?;
     protections::restrict(draft, account, &new)?;
@@ -161,6 +165,7 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
 
     let mut filter = filter_for(draft, account, &new)?;
     filter.is_late = true;
+    filter.was_served = matches!(crate::residence::of(draft.view(), account)?.presence, Presence::Serving { .. });
     if filter.has_effect() {
         let rows = ItemRow::all(draft, account)?;
         restrict_rows(draft, &rows, filter)?;

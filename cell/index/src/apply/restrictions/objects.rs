@@ -148,6 +148,22 @@ pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: T
     }
 }
 
+/// Removes the public grants of a version that another cell has accepted although the bucket blocked them by then.
+pub fn remove_blocked_grants(
+    draft: &Draft<'_>,
+    state: &BucketState,
+    marks: &mut Marks,
+    written: Timestamp,
+) -> Result<(), StoreError> {
+    let block = Subject::Denial { scope: format!("bucket {} new public acls", state.name), what: String::new() };
+    if restrictions::entry(draft.view(), state.owner, &block)?
+        .is_some_and(|entry| !entry.is_lifted && entry.imposed <= written)
+    {
+        marks.acl.retain(|grant| !grant.to.is_public());
+    }
+    Ok(())
+}
+
 /// Applies restrictions that the account's objects do not reflect.
 pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
     let mut items = affected(draft, account, new)?;

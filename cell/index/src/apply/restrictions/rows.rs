@@ -36,6 +36,7 @@ const OF_BUCKET: [(BucketTag, ItemKind); 6] = [
 /// The length of a tag and an account.
 const ACCOUNT_PREFIX: usize = 9;
 
+#[derive(Clone)]
 pub(super) struct ItemRow {
     pub account: AccountId,
     pub item: Item,

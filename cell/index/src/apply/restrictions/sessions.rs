@@ -9,7 +9,7 @@ use crate::{
     identity::{Identity, IdentityKind},
     keys::{
         Row, identities,
-        restrictions::{paused, unreported},
+        restrictions::{entry, paused, unreported},
     },
     restrictions::{
         self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, revocations::Revocation, undue,
@@ -31,7 +31,7 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     issuers.extend(repeated(&own, new, Revocation::Trust));
     issuers.extend(retagged_roles(draft, account, &own, new)?);
 
-    let scopes = repeated(&own, new, Revocation::Other);
+    let scopes = repeated(&without_labels(draft, account, own.clone())?, new, Revocation::Other);
     if scopes.iter().any(|scope| scope.starts_with("provider ")) {
         issuers.insert(WEB_SESSIONS.into());
     }
@@ -71,6 +71,13 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
 
     draft.put(unreported(account), &());
     impose(draft, account, issuers.iter().flat_map(|issuer| undue::subjects(issuer, since)))
+}
+
+/// Leaves out the changes of tags that no policy of the account tests.
+fn without_labels(draft: &Draft<'_>, account: AccountId, all: Restrictions) -> Result<Restrictions, StoreError> {
+    let key = |subject: &Subject| attributes::key(subject, attributes::OF_RESOURCE);
+    let labels = untested_keys(draft, account, all.entries().filter_map(|(subject, _)| key(subject)).collect())?;
+    Ok(all.filter(|subject, _| key(subject).is_none_or(|key| !labels.contains(&key))))
 }
 
 pub(super) fn has_late_revocation(new: &Restrictions) -> bool {
@@ -129,10 +136,13 @@ fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
     draft.put(paused(account, &item), &Paused(item));
 }
 
-/// Somebody who had lost access may have created keys, webhooks or replication rules.
+/// Somebody who had lost access may have enabled keys, or created keys, webhooks or replication rules.
 fn hold_back_new_access(draft: &mut Draft<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
     for id in copy::access_keys(draft.view(), account, &[], usize::MAX)? {
-        if draft.get(&identities::user_key(&id))?.is_some_and(|key| key.created > since) {
+        let disabling = draft.get(&entry(account, &Subject::DisabledKey(id.clone())))?;
+        let was_enabled = disabling.is_some_and(|stored| stored.entry.is_lifted && stored.applied > since);
+        if draft.get(&identities::user_key(&id))?.is_some_and(|key| key.created > since || key.is_active && was_enabled)
+        {
             report(draft, account, id.as_str());
         }
     }

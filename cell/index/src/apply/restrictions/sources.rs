@@ -105,8 +105,10 @@ impl Source<'_> {
             && !self.withdrawals.kept(&scope).any(|statement| allows(&statement))
             && !self.withdrawals.is_lifted_anywhere(&source);
 
-        let present = decide(attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text));
-        let is_new = (present.is_explicit_deny() || has_lost_grant && !present.allowed)
+        let policy = attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text);
+        let is_unreadable = !policy.is_empty() && Policy::of_messaging(policy, service).is_err();
+        let present = decide(policy);
+        let is_new = (is_unreadable || present.is_explicit_deny() || has_lost_grant && !present.allowed)
             && !blocked::contains(attributes, &source);
         if is_new {
             let all: Vec<_> = blocked::sources(attributes).map(String::from).chain([source]).collect();

@@ -1,7 +1,9 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    awaits_review, filter_for, pause_deliveries, report_forgotten_denials, restrict_rows,
+    awaits_review,
+    recreated::{self, DELETED, OWN_SETTINGS},
+    rewound,
     rows::{ItemRow, account_of},
     tags::{demote_labels, newly_tested_tags},
     update,
@@ -17,13 +19,12 @@ use crate::{
     },
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
-    record::Bucket,
     replication::Replication,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
         grants::{self, DENY_ALL, Filter},
-        revocations, texts, withdrawals,
+        requests, revocations, texts, withdrawals,
     },
     undo::UndoCommand,
 };
@@ -57,11 +58,6 @@ impl Source {
     }
 }
 
-/// Precedes the scope of the grants that a deleted bucket or queue had.
-const DELETED: &str = "deleted ";
-/// Among those grants, shows that the bucket may have lacked the default blocks of ACLs and public access.
-const OWN_SETTINGS: &str = "own settings";
-
 /// For each account, the subjects to impose (true) or lift.
 type Changes = BTreeMap<AccountId, Vec<(Subject, bool)>>;
 
@@ -83,14 +79,16 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
     }
     rows.iter().try_for_each(|row| update_confirmations(draft, row, source))?;
     match source {
-        Source::Rewind(account) if !rows.is_empty() => restrict_rewound(draft, account, &rows)?,
+        Source::Rewind(account) if !rows.is_empty() => rewound::restrict(draft, account, &rows)?,
         Source::Directory => return Ok(()),
         Source::Request | Source::Rewind(_) | Source::Transfer => {}
     }
 
     let mut changes = changed_keys(draft)?;
     if source == Source::Request {
-        withdraw_from_recreated(draft, &rows, &mut changes)?;
+        for (account, scope) in recreated::created(draft, &rows)? {
+            changes.entry(account).or_default().extend(recreated::withdraw(draft, account, &scope)?);
+        }
     }
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let own = rows.iter().filter(|row| row.account == account);
@@ -189,31 +187,6 @@ fn delete_if_stored<T: Record>(draft: &mut Draft<'_>, row: Row<T>) -> Result<(),
     Ok(())
 }
 
-fn restrict_rewound(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRow]) -> Result<(), StoreError> {
-    let Some(rewind) = draft.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let mut since = restrictions::since(draft.view(), account, rewind.target.at)?;
-    if since.get(&Subject::Forgotten).is_some() {
-        present_denials(draft, rows)?.for_each(|denial| since.impose(denial, draft.time()));
-        // Those of deleted resources are unknown.
-        report_forgotten_denials(draft, account);
-    }
-
-    let mut filter = filter_for(draft, account, &since)?;
-    filter.rewound_to = Some(rewind.target.at);
-    restrict_rows(draft, rows, filter)?;
-    pause_deliveries(draft, rows)
-}
-
-/// The denials that the rows had before the command.
-fn present_denials(draft: &Draft<'_>, rows: &[ItemRow]) -> Result<impl Iterator<Item = Subject> + use<>, StoreError> {
-    let unchanged = Draft::new(draft.view(), draft.cell.clone(), draft.capacity);
-    let mut present = Filter::default();
-    for ItemRow { account, item, family, key } in rows {
-        present.apply(&unchanged, *account, item, draft.stored(*family, key)?)?;
-    }
-    Ok(present.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. })))
-}
-
 fn changed_keys(draft: &Draft<'_>) -> Result<Changes, StoreError> {
     let mut changes = Changes::new();
     for ((family, key), value) in draft.writes() {
@@ -248,6 +221,8 @@ fn changed_grants<'r>(
     let mut changes = Vec::new();
     let mut is_creation = true;
     let mut is_repeated = false;
+    let mut is_whole_row = false;
+    let lacks_changes = source == Source::Request && restrictions::lacks_changes(draft.view(), owner)?;
     for row in rows {
         let ItemRow { account, item, family, key } = row;
         let old = draft.stored(*family, key)?;
@@ -261,7 +236,7 @@ fn changed_grants<'r>(
             is_repeated = true;
         }
         if is_resource_deleted(draft, row)? {
-            if item.kind == ItemKind::BucketAccess && old.is_some() {
+            if item.kind == ItemKind::BucketAccess && (old.is_some() || lacks_changes) {
                 let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
                 deleted.seen.insert(Subject::Grant { scope, what: OWN_SETTINGS.into() });
             }
@@ -270,6 +245,7 @@ fn changed_grants<'r>(
             }
             continue;
         }
+        is_whole_row |= item.kind != ItemKind::BucketAccess && (old.is_none() || new.is_none());
         if item.kind == ItemKind::Topic && new.is_none() {
             // Its denials must still apply if it comes back.
             let mut topic = Filter::default();
@@ -282,18 +258,19 @@ fn changed_grants<'r>(
         after.apply(draft, *account, item, new)?;
     }
 
-    for subject in deleted.seen {
+    for subject in deleted.seen.into_iter().chain(deleted.widest.into_iter().filter(|_| lacks_changes)) {
         if let Subject::Grant { scope, what } = subject {
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
-    if source == Source::Request
-        && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag))
-        && restrictions::lacks_changes(draft.view(), owner)?
-    {
-        assume_widest_access(&mut before, &after);
+    if lacks_changes && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag)) {
+        assume_widest_access(&mut before, &after, is_repeated || is_whole_row);
+    }
+    if source == Source::Request {
+        changes.extend(lifted_elsewhere(draft, owner, before.seen.intersection(&after.seen))?);
     }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
+    changes.extend(revocations::shortened_sessions(&changes));
     if is_creation {
         drop_initial_attributes(&mut changes);
     }
@@ -317,8 +294,14 @@ fn drop_initial_attributes(changes: &mut Vec<(Subject, bool)>) {
 }
 
 /// The missing changes may have granted anything, and a request that sets a policy, an ACL, rules or a block
-/// overrides them too.
-fn assume_widest_access(before: &mut Filter, after: &Filter) {
+/// overrides them too. A request that has changed only other parts of a row has not set its policy.
+fn assume_widest_access(before: &mut Filter, after: &Filter, may_have_set_all: bool) {
+    let changed = BTreeSet::from_iter(before.seen.symmetric_difference(&after.seen).filter_map(Subject::scope));
+    let mut widest = BTreeSet::from_iter(before.widest.union(&after.widest).cloned());
+    widest.retain(|subject| {
+        may_have_set_all || !matches!(subject, Subject::Grant { scope, what } if what == withdrawals::ANY_STATEMENT && !changed.contains(&scope[..]))
+    });
+
     let is_attribute = |subject: &Subject| {
         let kinds = [OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION, LATEST_VALUE];
         // A request that sets a logging configuration always states its prefix.
@@ -329,18 +312,43 @@ fn assume_widest_access(before: &mut Filter, after: &Filter) {
         !matches!(subject, Subject::Denial { .. }) || is_attribute(subject) || !after.seen.contains(subject)
     });
 
-    before.seen.extend(before.widest.union(&after.widest).cloned());
+    before.seen.extend(widest);
+}
+
+/// The denials among the `kept` subjects whose removal the account has lost. A request that keeps them imposes them again.
+fn lifted_elsewhere<'s>(
+    draft: &Draft<'_>,
+    account: AccountId,
+    kept: impl Iterator<Item = &'s Subject>,
+) -> Result<Vec<(Subject, bool)>, StoreError> {
+    let denials = kept
+        .filter(|subject| matches!(subject, Subject::Denial { what, .. } if what.is_empty() || what.starts_with('{')));
+    let mut denials = Vec::from_iter(denials.map(|denial| (denial.clone(), true)));
+    texts::shorten(&mut denials);
+
+    let mut lifted = Vec::new();
+    for (denial, _) in denials {
+        if restrictions::entry(draft.view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
+            lifted.push((denial, true));
+        }
+    }
+    Ok(lifted)
 }
 
 /// A deleted user or role that comes back is denied everything, because the policies of resources may still name it.
+/// A deleted group loses the permissions that only another cell has given it.
 fn deleted_identities<'r>(
     draft: &Draft<'_>,
     rows: impl Iterator<Item = &'r ItemRow>,
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let mut before = BTreeMap::new();
     let mut after = BTreeSet::new();
-    for ItemRow { item, family, key, .. } in rows.filter(|row| matches!(row.item.kind, ItemKind::User | ItemKind::Role))
+    for ItemRow { account, item, family, key } in
+        rows.filter(|row| matches!(row.item.kind, ItemKind::User | ItemKind::Group | ItemKind::Role))
     {
+        if item.kind == ItemKind::Group && !restrictions::lacks_changes(draft.view(), *account)? {
+            continue;
+        }
         if let Some(old) = draft.stored(*family, key)? {
             before.insert(format::decode::<Identity>(&old)?.id, item.kind);
         }
@@ -351,6 +359,10 @@ fn deleted_identities<'r>(
 
     let mut changes = Vec::new();
     for (id, kind) in before.into_iter().filter(|(id, _)| !after.contains(id)) {
+        if kind == ItemKind::Group {
+            changes.extend(requests::deleted(&id).into_iter().map(|subject| (subject, true)));
+            continue;
+        }
         if kind == ItemKind::Role {
             changes.push((Subject::RoleSessions(id.clone()), true));
         }
@@ -393,43 +405,6 @@ fn inherited_denials(draft: &Draft<'_>, account: AccountId) -> Result<Vec<(Subje
         }
     }
     Ok(withdrawals::between(&before.seen, &after.seen))
-}
-
-/// A new resource lacks the grants of a deleted one with its name, which must not come back in its place.
-fn withdraw_from_recreated(draft: &Draft<'_>, rows: &[ItemRow], changes: &mut Changes) -> Result<(), StoreError> {
-    let mut created = Vec::new();
-    for ((family, key), value) in draft.writes() {
-        if *family == buckets::FAMILY
-            && buckets::is_by_name(key)
-            && let Some(bucket) = value
-            && draft.stored(*family, key)?.is_none()
-        {
-            created.push((format::decode::<Bucket>(bucket)?.owner, format!("bucket {}", buckets::name(&key[1..])?)));
-        }
-    }
-    for row in rows.iter().filter(|row| matches!(row.item.kind, ItemKind::Queue | ItemKind::Topic)) {
-        if draft.stored(row.family, &row.key)?.is_none() {
-            let kind = if row.item.kind == ItemKind::Queue { "queue" } else { "topic" };
-            created.push((row.account, format!("{kind} {}", String::from_utf8_lossy(&row.item.name))));
-        }
-    }
-
-    for (account, new) in created {
-        for subject in restrictions::of(draft.view(), account)?.imposed() {
-            if let Subject::Grant { scope, what } = subject
-                && let Some(scope) = scope.strip_prefix(DELETED)
-                && scope.trim_end_matches(OF_RESOURCE) == new
-            {
-                let grant = Subject::Grant { scope: scope.into(), what: what.clone() };
-                let mut defaults = Filter::default();
-                if let Some(name) = new.strip_prefix("bucket ").filter(|_| what == OWN_SETTINGS) {
-                    defaults.apply(draft, account, &Item::new(ItemKind::BucketAccess, name), None)?;
-                }
-                changes.entry(account).or_default().extend(withdrawals::between(&[grant].into(), &defaults.seen));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Deleting a bucket, a queue or a KMS key says nothing about who should have access if it is restored.

@@ -135,6 +135,9 @@ impl Writer<'_, '_> {
     /// and gets a version id instead.
     pub fn keeping_history<T>(&mut self, key: &str, write: impl FnOnce(&mut Self) -> Decision<T>) -> Decision<T> {
         let versioning = self.state.mode.versioning;
+        if versioning != Versioning::Never {
+            super::timers::pause_expiry_of_history(self.draft, self.bucket)?;
+        }
         if versioning == Versioning::Suspended
             && self.draft.cell_format >= V15
             && let Some(Found::Old(_)) = history::find(self.draft, self.bucket, key, VersionName::Null)?

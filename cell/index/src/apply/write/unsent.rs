@@ -53,6 +53,7 @@ pub(in crate::apply) fn keep(
     if !unsent::is_hidden(&state.name) || Kept::parse(at.key).is_none() {
         return Err(Refusal::NotImported.into());
     }
+    timers::pause_deletion_of_key(draft, state.owner, &object)?;
     match draft.get(&objects::row(at.bucket, at.key))? {
         Some(known) if known.etag == object.etag => add_locks(draft, at, &known, &object),
         Some(_) => Err(Refusal::NotImported.into()),
@@ -71,12 +72,13 @@ pub(in crate::apply) fn keep(
 /// Moves a version from the hidden bucket into its own. Does nothing if it is not kept any more.
 pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str) -> Decision<()> {
     let state = draft.get(&keys::buckets::state(hidden))?.filter(|state| unsent::is_hidden(&state.name));
-    let Some((state, object)) = state.zip(draft.get(&objects::row(hidden, id))?) else { return Ok(()) };
+    let Some((state, mut object)) = state.zip(draft.get(&objects::row(hidden, id))?) else { return Ok(()) };
     let Kept { bucket, key, origin } = Kept::parse(id).ok_or(Refusal::NotImported)?;
     // Another account may have the name by now.
     let own = draft.get(&keys::buckets::by_name(&bucket))?.filter(|own| own.owner == state.owner);
     let own = own.ok_or(Refusal::NoSuchBucket)?;
     restrictions::objects::inherit_from_earlier_bucket(draft, &bucket, origin.modified)?;
+    timers::pause_deletion_of_key(draft, state.owner, &object)?;
 
     let at = At { bucket: own.id, key: &key };
     let (name, is_last) = (state.name.clone(), state.usage.objects == 1);
@@ -87,12 +89,21 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     })?;
     let known = unsent::version(&*draft, at.bucket, &key, origin.version.id)?;
     if let Some(known) = known.filter(|known| known.etag == object.etag) {
+        // The saved version may be the only one that can still be decrypted.
+        if origin.has_lost_key && draft.cell_format >= V15 && known.named_key().is_some() {
+            return Err(Refusal::NotImported.into());
+        }
+
         // Only a lock was not sent.
         add_locks(draft, at, &known, &object)?;
+        if draft.cell_format >= V15 && origin.takes_over_hold(object.marks.legal_hold, &known) {
+            change_marks(draft, at, Some(known.version().name()), ObjectChange::LegalHold(true))?;
+        }
         blobs::release(draft, &object.layout)?;
     } else {
         hand_over_blobs(draft, at, &object)?;
         let state = usage::bucket(draft, at.bucket)?;
+        restrictions::objects::remove_blocked_grants(draft, &state, &mut object.marks, origin.modified)?;
         let kinds = Vec::from_iter(restrictions::objects::possible_losses(&object.marks));
         let since = origin.failed_over.unwrap_or(origin.modified);
         restrictions::objects::restrict_revived(draft, state.owner, &bucket, &kinds, since)?;
@@ -125,15 +136,11 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
         versions::keep(writer.draft, at, &object);
     }
 
-    // A rule may have put a delete marker only because this version was missing, or may now expire one that it displaces.
-    let lifecycle = writer.draft.get(&keys::buckets::lifecycle(at.bucket))?;
-    let expires_history =
-        lifecycle.is_some_and(|lifecycle| lifecycle.rules.iter().any(|rule| rule.noncurrent.is_some()));
-    let is_hidden = writer.draft.get(&objects::row(at.bucket, at.key))?.is_none();
-    if writer.draft.cell_format >= V15 && (is_hidden || expires_history) {
-        timers::pause_rules_of(writer.draft, at.bucket)?;
+    // A rule may have put a delete marker only because this version was missing.
+    if writer.draft.cell_format >= V15 && writer.draft.get(&objects::row(at.bucket, at.key))?.is_none() {
+        return timers::pause_rules_of(writer.draft, at.bucket);
     }
-    Ok(())
+    timers::pause_expiry_of_history(writer.draft, at.bucket)
 }
 
 /// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older.

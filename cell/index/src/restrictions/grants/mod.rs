@@ -63,6 +63,8 @@ pub struct Filter {
     withdraws_all: bool,
     /// The tenant may have edited the rows without knowing that the withdrawals were missing.
     pub is_late: bool,
+    /// The rows have answered requests while the withdrawals were missing.
+    pub was_served: bool,
     pub rewound_to: Option<Timestamp>,
     /// The condition keys that only the policies of other accounts can test.
     pub untested_keys: BTreeSet<String>,
@@ -216,12 +218,17 @@ impl Filter {
 
         let open = PublicAccessBlock { new_acls: false, acls: false, new_policies: false, policies: false };
         let before = access.block.unwrap_or(open);
-        let after = PublicAccessBlock {
+        let mut after = PublicAccessBlock {
             new_acls: self.block(scope, "new public acls", before.new_acls),
             acls: self.block(scope, "public acls", before.acls),
             new_policies: self.block(scope, "new public policies", before.new_policies),
             policies: self.block(scope, "public policies", before.policies),
         };
+        // While these blocks were missing, the bucket may have accepted public ACLs and policies.
+        if self.was_served {
+            after.acls |= after.new_acls && !before.new_acls;
+            after.policies |= after.new_policies && !before.new_policies;
+        }
         if after != before {
             access.block = Some(after);
         }
@@ -313,6 +320,10 @@ impl Filter {
         self.tags(scope, &mut topic.tags);
         self.policy_attribute(scope, &mut topic.attributes);
         topic.subscriptions.retain(|one| self.keeps(scope, format!("subscription {}", one.queue)));
+        // Only a request that cannot find the subscription records its id.
+        topic
+            .subscriptions
+            .retain(|one| self.imposed.grants(scope).all(|grant| *grant != format!("subscription id {}", one.id)));
 
         for Subscription { queue, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
             if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {queue} {to}"))).is_some() {

@@ -52,11 +52,14 @@ impl Filter {
     }
 }
 
-/// If all places are taken, the value replaces the last one.
+/// If all places are taken, the last value becomes unknown.
 fn save(tags: &mut Tags, key: &str, value: &str) {
-    let [places @ .., last] = earlier::PREFIXES.map(|prefix| format!("{prefix}{key}"));
-    let place = places.into_iter().find(|place| get(tags, place).is_none_or(|saved| saved == value));
-    set(tags, &place.unwrap_or(last), value);
+    let places = earlier::PREFIXES.map(|prefix| format!("{prefix}{key}"));
+    let [.., last] = &places;
+    match places.iter().find(|place| get(tags, place).is_none_or(|saved| saved == value)) {
+        Some(place) => set(tags, place, value),
+        None => set(tags, last, earlier::UNKNOWN),
+    }
 }
 
 pub(super) fn save_aliases(tags: &mut Tags, mut aliases: Vec<String>) {

@@ -56,6 +56,18 @@ impl Archive {
         Ok(None)
     }
 
+    /// Like [`Self::last_backup`], but skips the backups that are damaged.
+    pub async fn last_readable(&self, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
+        for (name, _) in self.chains(account).await?.into_iter().rev() {
+            let mut chain = Chain::load(self, account, name).await?;
+            if let Some(point) = chain.points().pop() {
+                let (summary, _) = chain.summaries.swap_remove(point.index as usize);
+                return Ok(Some((point, summary)));
+            }
+        }
+        Ok(None)
+    }
+
     /// The buckets in the newest backup that can be read.
     pub async fn bucket_names(&self, account: AccountId) -> Result<Vec<String>, BackupError> {
         for (name, _) in self.chains(account).await?.into_iter().rev() {

@@ -145,7 +145,7 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         return Ok(());
     }
 
-    let last = last_readable(archive, account).await?;
+    let last = archive.last_readable(account).await?;
     let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
     if last.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
         return Ok(());
@@ -182,7 +182,7 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
 pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
     let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
     let has_lost_changes = known.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. }));
-    let last = if has_lost_changes { last_readable(archive, account).await? } else { None };
+    let last = if has_lost_changes { archive.last_readable(account).await? } else { None };
     let Some((point, summary)) = last.filter(|(point, _)| known.get(&Subject::NewerBackup(point.at)).is_none()) else {
         return Ok(());
     };
@@ -200,12 +200,4 @@ pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: Account
         restrictions::impose(&cx.directory, account, vec![Subject::NewerBackup(point.at)], cx.env.clock.wall()).await?;
     }
     Ok(())
-}
-
-/// `None` if the account's last backup is damaged, or there is none.
-async fn last_readable(archive: &Archive, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
-    match archive.last_backup(account).await {
-        Err(BackupError::Damaged { .. }) => Ok(None),
-        last => last,
-    }
 }

@@ -61,8 +61,9 @@ async fn fail_over(
         }
         return moves::api::show(State(cx), Id(id)).await;
     }
+    let mut warnings = Vec::new();
     if !wanted.force {
-        Box::pin(other_copies::check_recorded(&cx, id, &home)).await?;
+        warnings = Box::pin(other_copies::check_recorded(&cx, id, &home)).await?;
     }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
@@ -81,7 +82,6 @@ async fn fail_over(
             Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
         }
     }
-    let mut warnings = Vec::new();
     if let Some((_, to)) = furthest {
         if wanted.force || is_lost(&cx, &home, id).await? {
             warnings.extend(other_copies::compare(&cx, id, &to).await?.warnings());
@@ -91,7 +91,7 @@ async fn fail_over(
             moves::plan::begin(&cx, id, Some(to)).await?;
         }
     } else {
-        warnings = fail_over_to_copy(&cx, id, &home, &wanted, why).await?;
+        warnings.extend(fail_over_to_copy(&cx, id, &home, &wanted, why).await?);
     }
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     let Json(shown) = moves::api::show(State(cx), Id(id)).await?;

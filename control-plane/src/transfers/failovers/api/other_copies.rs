@@ -55,20 +55,26 @@ pub(super) async fn compare(cx: &Context, account: AccountId, chosen: &CellId) -
     Ok(comparison)
 }
 
-/// Refuses if a cell that the recovery of the directory has yet to compare has data of the account.
-pub(super) async fn check_recorded(cx: &Context, account: AccountId, home: &CellId) -> Result<(), Failure> {
+/// Refuses if a cell that the recovery of the directory has yet to compare has data of the account. Returns warnings
+/// about the cells that do not answer.
+pub(super) async fn check_recorded(cx: &Context, account: AccountId, home: &CellId) -> Result<Vec<String>, Failure> {
     let unheard = read::hold(&cx.directory.local_view())?.map(|hold| hold.unheard).unwrap_or_default();
     let others: Vec<_> = unheard.iter().filter(|cell| *cell != home).collect();
     let ask = |cell| tokio::time::timeout(RECHECK_TIMEOUT, moves::plan::status(cx, cell, account));
     let answers = join_all(others.iter().copied().map(ask)).await;
 
+    let mut warnings = Vec::new();
     for (cell, answer) in others.into_iter().zip(answers) {
-        if let Ok(Ok(status)) = answer
-            && !matches!(status.presence, Presence::Absent { .. })
-        {
+        let Ok(Ok(status)) = answer else {
+            warnings.push(format!(
+                "cell {cell} cannot be reached, and the recovered directory may lack a newer copy there"
+            ));
+            continue;
+        };
+        if !matches!(status.presence, Presence::Absent { .. }) {
             let why = format!("the recovery has yet to compare its copy in cell {cell}; try again in a moment");
             return Err(super::copies::refused(account, why));
         }
     }
-    Ok(())
+    Ok(warnings)
 }

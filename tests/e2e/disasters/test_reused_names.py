@@ -1,0 +1,101 @@
+"""A resource comes back after another one has had its name."""
+
+import pytest
+from support.disasters import lose
+from support.errors import DENIED, outcome
+from support.fleet import one_cell, read, wait
+from support.identities import create_user
+from support.policies import allow, deny, policy
+from support.sessions import anonymous
+from support.unsent import fail_over_unnoticed, force_failback
+
+pytestmark = [pytest.mark.release, one_cell]
+OBJECT = {"Bucket": "data", "Key": "k"}
+
+
+def create_open_bucket(account):
+    wait("the name", lambda: account.s3.create_bucket(Bucket="data", ObjectOwnership="BucketOwnerPreferred"))
+    account.s3.delete_public_access_block(Bucket="data")
+
+
+def share(account, partner):
+    grant = allow("s3:GetObject", "arn:aws:s3:::data/*", Principal={"AWS": partner.id})
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+
+
+def test_opening_a_new_queue_does_not_open_the_messages_of_the_old_one(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app", policy(allow()))
+    url = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    closed = {"Policy": policy(deny("sqs:ReceiveMessage", Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"}))}
+
+    def change():
+        sqs.set_queue_attributes(QueueUrl=url, Attributes=closed)
+        sqs.delete_queue(QueueUrl=url)
+        sqs.create_queue(QueueName="jobs", Attributes=closed)
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
+
+    lose(fleet, account, change)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED
+
+
+@pytest.mark.parametrize("way", ["cell", "rewind"])
+def test_opening_a_new_bucket_does_not_open_the_objects_of_the_old_one(fleet, account, way):
+    partner = fleet.account("partner")
+    create_open_bucket(account)
+    share(account, partner)
+    account.s3.put_object(**OBJECT, Body=b"x", ACL="public-read")
+
+    def change():
+        account.s3.put_public_access_block(Bucket="data", PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+        account.s3.delete_bucket_policy(Bucket="data")
+        account.s3.delete_object(**OBJECT)
+        account.s3.delete_bucket(Bucket="data")
+        create_open_bucket(account)
+        share(account, partner)
+
+    lose(fleet, account, change, way)
+
+    account.assert_holds("data", {"k": b"x"})
+    assert [read(s3, "data", "k") for s3 in (anonymous(fleet), partner.s3)] == [DENIED, DENIED]
+
+
+def test_creating_a_bucket_again_withdraws_its_unsent_policy(fleet, account):
+    partner = create_user(account, "app")
+    grant = allow("s3:GetObject", "arn:aws:s3:::data/*", Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"})
+    account.bucket("data")
+    fleet.standby(account)
+
+    def change():
+        account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+        account.s3.put_object(**OBJECT, Body=b"x")
+
+    fail_over_unnoticed(fleet, account, change)
+    account.s3.delete_bucket(Bucket="data")
+    wait("the name", lambda: account.s3.create_bucket(Bucket="data"))
+
+    force_failback(fleet, account)
+
+    account.assert_holds("data", {"k": b"x"})
+    assert read(partner.s3, "data", "k") == DENIED
+
+
+def test_rewind_does_not_put_a_user_back_into_the_earlier_group_of_a_name(fleet, account):
+    iam = account.client("iam")
+    user = create_user(account, "app")
+    membership = {"GroupName": "dev", "UserName": "app"}
+    iam.create_group(GroupName="dev")
+    iam.put_group_policy(GroupName="dev", PolicyName="own", PolicyDocument=policy(allow("s3:*")))
+    iam.add_user_to_group(**membership)
+
+    def change():
+        iam.remove_user_from_group(**membership)
+        iam.update_group(GroupName="dev", NewGroupName="seniors")
+        iam.create_group(GroupName="dev")
+        iam.add_user_to_group(**membership)
+
+    lose(fleet, account, change, "rewind")
+
+    assert iam.list_groups_for_user(UserName="app")["Groups"] == []
+    assert outcome(user.s3.list_buckets) == DENIED
