@@ -85,6 +85,8 @@ def test_objects_that_were_overwritten_despite_unsent_versioning_survive_a_force
     for body in bodies:
         for name in ("data", "plain"):
             s3.put_object(Bucket=name, Key="k", Body=body)
+    for name in ("data", "plain"):
+        s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
 
     force_failback(fleet, account)
 
@@ -102,3 +104,19 @@ def test_rewind_pauses_the_rule_that_would_expire_a_displaced_version(fleet, acc
     lose(fleet, account, lambda: account.s3.put_object(**OBJECT), "rewind")
 
     assert [paused["rules"] for paused in fleet.json("account", "timers", account.id)[0]["paused_rules"]] == [["history"]]
+
+
+def test_repeating_an_unsent_default_retention_does_not_hide_that_versions_lack_it(fleet, account):
+    def lock():
+        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        account.s3.put_object_lock_configuration(Bucket="data", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+
+    account.bucket("data", versions=True)
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lock)
+    version = account.s3.put_object(**OBJECT)["VersionId"]
+    lock()
+
+    bring_back_first_cell(fleet)
+
+    assert outcome(account.s3.delete_object, **OBJECT, VersionId=version) == DENIED

@@ -89,6 +89,7 @@ def test_public_acl_that_an_unsent_block_would_have_refused_grants_nothing(fleet
     fleet.standby(account)
     fail_over_unnoticed(fleet, account, lambda: account.s3.put_public_access_block(Bucket="data", PublicAccessBlockConfiguration=block))
     account.s3.put_object(Bucket="data", Key="c", Body=b"x", ACL="public-read")
+    account.s3.put_public_access_block(Bucket="data", PublicAccessBlockConfiguration=block)
 
     if fails_back:
         force_failback(fleet, account)

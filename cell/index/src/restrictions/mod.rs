@@ -6,6 +6,7 @@
 pub(crate) mod attributes;
 mod conditions;
 pub(crate) mod grants;
+pub mod guards;
 mod inherited;
 pub(crate) mod predecessors;
 pub mod requests;

@@ -7,27 +7,17 @@ use bulkhead_cell_index::{
     format,
     keys::{self, objects, within},
     record::Object,
-    restrictions::{self, ItemKind},
+    restrictions,
     undo::{Before, Item, OBJECT},
     unsent,
-    version::Versioning,
 };
 use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::AccountId;
 use bulkhead_replica::Reader;
 use bytes::Bytes;
 
-/// Precedes the summary of such an object. The serving cell wants it only if the bucket has versioning there.
+/// Precedes the summary of such an object. The serving cell wants it only if versioning was enabled before it was written.
 pub(super) const MARK: &[u8] = b"\0overwritten";
-
-/// Since when objects in the bucket may have been overwritten in this way.
-pub(super) fn since(view: &dyn Reader, name: &str) -> Result<Option<Timestamp>, MoveError> {
-    let Some(bucket) = keys::buckets::by_name(name).get(view)? else { return Ok(None) };
-    // The cell may have learnt of the versioning just before it was fenced.
-    let is_late = restrictions::is_paused(view, bucket.owner, ItemKind::ObjectProtection, name)?;
-    let since = restrictions::lacks_changes_since(view, bucket.owner)?;
-    Ok(since.filter(|_| is_late || bucket.mode.versioning != Versioning::Enabled))
-}
 
 /// A version in its bucket, or else in the undo log.
 pub(super) fn find(view: &impl Reader, place: &Place) -> Result<Option<Object>, MoveError> {
@@ -38,7 +28,7 @@ pub(super) fn find(view: &impl Reader, place: &Place) -> Result<Option<Object>, 
 /// The last state of an object that was overwritten while the account lacked changes.
 pub(super) fn in_log(view: &dyn Reader, (bucket, key, id): &Place) -> Result<Option<Object>, MoveError> {
     let Some(state) = keys::buckets::state(*bucket).get(view)? else { return Ok(None) };
-    let Some(since) = since(view, &state.name)? else { return Ok(None) };
+    let Some(since) = restrictions::lacks_changes_since(view, state.owner)? else { return Ok(None) };
     if objects::row(*bucket, key).get(view)?.is_none() {
         return Ok(None);
     }

@@ -13,9 +13,9 @@ use bulkhead_cell_index::{
     keys::{self, objects, tags::AccountTag},
     record::{BucketId, Etag, Object},
     residence::{self, Position},
-    restrictions::StoredRestriction,
+    restrictions::{self, StoredRestriction, guards::Guard},
     unsent::{self, Kept, Locks, Origin},
-    version::{VersionId, Versioning},
+    version::VersionId,
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
@@ -192,7 +192,7 @@ fn in_buckets(
     }
     let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
         Some(last) => Search::All { bucket: name, after: Some((last.family, last.key.clone())) },
-        None if overwritten::since(view, &name)?.is_some() => in_log(Bytes::new()),
+        None if restrictions::lacks_changes(view, account)? => in_log(Bytes::new()),
         None => next_bucket,
     };
     Ok((places, Some(next)))
@@ -221,6 +221,7 @@ pub fn lacking<R: Reader>(
     if !matches!(presence, Presence::Serving { .. }) {
         return Err(Refusal::Presence(presence).into());
     }
+    let record = restrictions::of(view.reader(), account)?;
     let mut lacking = Vec::new();
     for candidate in candidates {
         if let Some(summary) = candidate.summary.strip_prefix(messages::MARK) {
@@ -230,11 +231,10 @@ pub fn lacking<R: Reader>(
             continue;
         }
         let Summary { kept, etag, locks, .. } = Summary::decode(&candidate.summary)?;
-        if candidate.summary.starts_with(overwritten::MARK) {
-            let bucket = keys::buckets::by_name(&kept.bucket).get(view.reader())?;
-            if bucket.is_none_or(|bucket| bucket.owner != account || bucket.mode.versioning != Versioning::Enabled) {
-                continue;
-            }
+        if candidate.summary.starts_with(overwritten::MARK)
+            && !Guard::Versioning.was_on(&record, &kept.bucket, kept.origin.modified)
+        {
+            continue;
         }
 
         // The deposed cell has already decided which retention periods have expired, so the local clock is not used.

@@ -16,11 +16,11 @@ use crate::{
     command::Done,
     copy, date, format,
     identity::UserKey,
-    keys,
+    keys, residence,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
-        predecessors, requests, revocations, texts, withdrawals,
+        guards, predecessors, requests, revocations, texts, withdrawals,
     },
     rewind::RewindCommand,
 };
@@ -163,9 +163,14 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         timers::pause_key_deletions(draft, account)?;
     }
 
-    let mut filter = filter_for(draft, account, &new)?;
+    let mut served_until = Timestamp::default();
+    if let Presence::Serving { .. } = residence::of(draft.view(), account)?.presence {
+        protections::report_late_guards(draft, account, &new)?;
+        served_until = Timestamp(u64::MAX);
+    }
+
+    let mut filter = filter_for(draft, account, &guards::with_wider_blocks(&new, served_until))?;
     filter.is_late = true;
-    filter.was_served = matches!(crate::residence::of(draft.view(), account)?.presence, Presence::Serving { .. });
     if filter.has_effect() {
         let rows = ItemRow::all(draft, account)?;
         restrict_rows(draft, &rows, filter)?;

@@ -10,7 +10,7 @@ use crate::{
     format::V15,
     keys,
     record::Object,
-    restrictions::{self, Item, ItemKind, Paused, StoredRestriction},
+    restrictions::{self, Item, ItemKind, Paused, StoredRestriction, guards::Guard},
     version::Marks,
 };
 use bulkhead_model::{
@@ -155,9 +155,8 @@ pub fn remove_blocked_grants(
     marks: &mut Marks,
     written: Timestamp,
 ) -> Result<(), StoreError> {
-    let block = Subject::Denial { scope: format!("bucket {} new public acls", state.name), what: String::new() };
-    if restrictions::entry(draft.view(), state.owner, &block)?
-        .is_some_and(|entry| !entry.is_lifted && entry.imposed <= written)
+    if !marks.acl.is_empty()
+        && Guard::BlockPublicAcls.was_on(&restrictions::of(draft.view(), state.owner)?, &state.name, written)
     {
         marks.acl.retain(|grant| !grant.to.is_public());
     }

@@ -3,7 +3,7 @@
 //!
 //! Each entry has a setting's value as JSON. The latest value applies, unless it would switch the protection off.
 
-use super::{impose, objects};
+use super::{impose, objects, update};
 use crate::{
     apply::{Decision, buckets, draft::Draft, timers, undo, usage},
     command::{BucketChange, Refusal},
@@ -11,10 +11,10 @@ use crate::{
     format::V15,
     keys,
     record::{Bucket, BucketId},
-    residence,
     restrictions::{
         self, Item, ItemKind,
         attributes::{self, CUSTOMER_KEYS, LIFECYCLE, OBJECT_LOCK, OTHER_TAGS, UNDO_DAYS, VERSIONING},
+        guards::Guard,
         requests,
         withdrawals::Withdrawals,
     },
@@ -24,7 +24,6 @@ use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
-use bulkhead_moves::Presence;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Applies a tenant's change of a bucket, and records the settings that protect its objects.
@@ -46,6 +45,7 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     }
 
     let done = buckets::change(draft, id, change)?;
+    track_guards(draft, &state.name, &before)?;
 
     let Bucket { mode, encryption, owner, .. } = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
     let scope = |setting| scope(&state.name, &before, setting);
@@ -164,31 +164,43 @@ fn protect_bucket(draft: &mut Draft<'_>, changes: &Withdrawals, name: &str, buck
     let lock: Option<ObjectLock> = latest(changes, &scope(name, bucket, OBJECT_LOCK));
     let allows_customer_keys: Option<bool> = latest(changes, &scope(name, bucket, CUSTOMER_KEYS));
 
-    let was_serving = matches!(residence::of(draft.view(), bucket.owner)?.presence, Presence::Serving { .. });
-
     if versioning == Some(Versioning::Enabled) || lock.is_some() {
         buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
-
-        // The objects that were overwritten meanwhile are only in the undo log.
-        if was_serving && bucket.mode.versioning != Versioning::Enabled {
-            objects::pause(draft, bucket.owner, vec![Item::new(ItemKind::ObjectProtection, name)])?;
-        }
     }
     if let Some(ObjectLock { default }) = lock {
         buckets::change(draft, bucket.id, BucketChange::ObjectLock { default })?;
-
-        // The versions that were written meanwhile lack this retention.
-        if was_serving && default.is_some() && lock != bucket.mode.object_lock {
-            let items = [ItemKind::ObjectProtection, ItemKind::ObjectLocks].map(|kind| Item::new(kind, name));
-            objects::pause(draft, bucket.owner, items.into())?;
-        }
     }
     if allows_customer_keys == Some(false) {
         buckets::change(draft, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
+    }
+    Ok(())
+}
 
-        // Objects may have been encrypted with an unknown key meanwhile.
-        if was_serving && bucket.encryption.allows_customer_keys {
-            objects::pause(draft, bucket.owner, vec![Item::new(ItemKind::ObjectProtection, name)])?;
+/// Lists the buckets whose objects may have been overwritten, or written without their retention or with an unknown key.
+pub(super) fn report_late_guards(draft: &mut Draft<'_>, account: AccountId, new: &Restrictions) -> Decision<()> {
+    let mut items = Vec::new();
+    for guard in [Guard::Versioning, Guard::DefaultRetention, Guard::BlockCustomerKeys] {
+        items.extend(guard.buckets(new).map(|(name, _)| Item::new(ItemKind::ObjectProtection, name)));
+    }
+    items.extend(Guard::DefaultRetention.buckets(new).map(|(name, _)| Item::new(ItemKind::ObjectLocks, name)));
+    Ok(objects::pause(draft, account, items)?)
+}
+
+/// Records the guards that the command has switched on or off. `before` is the bucket's record before the command.
+fn track_guards(draft: &mut Draft<'_>, name: &str, before: &Bucket) -> Decision<()> {
+    let epoch = restrictions::recording_epoch(draft.view(), before.owner)?;
+    let Some(epoch) = epoch.filter(|_| draft.cell_format >= V15 && !before.owner.is_reserved()) else { return Ok(()) };
+
+    let after = draft.get(&keys::buckets::by_name(name))?.ok_or(Refusal::NoSuchBucket)?;
+    let old_access = keys::buckets::access(before.id).get(draft.view())?.unwrap_or_default();
+    let new_access = draft.get(&keys::buckets::access(before.id))?.unwrap_or_default();
+    let now = draft.time();
+
+    for guard in Guard::ALL {
+        let is_on = guard.is_on(&after, &new_access);
+        let has_new_period = guard == Guard::DefaultRetention && after.mode.object_lock != before.mode.object_lock;
+        if has_new_period || is_on != guard.is_on(before, &old_access) {
+            update(draft, before.owner, |record| guard.set(record, name, is_on, epoch, now))?;
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use crate::{
     format,
     identity::Identity,
     keys,
-    restrictions::{self, ItemKind, grants::Filter},
+    restrictions::{self, ItemKind, grants::Filter, guards},
     rewind,
 };
 use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
@@ -21,7 +21,7 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, rows: &[ItemRo
         report_forgotten_denials(draft, account);
     }
 
-    let mut filter = filter_for(draft, account, &since)?;
+    let mut filter = filter_for(draft, account, &guards::with_wider_blocks(&since, rewind.target.at))?;
     filter.rewound_to = Some(rewind.target.at);
     let members = unchanged_members(draft, account, rows, rewind.target.at)?;
     restrict_rows(draft, &[rows, &members].concat(), filter)?;

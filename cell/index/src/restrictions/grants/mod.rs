@@ -63,8 +63,6 @@ pub struct Filter {
     withdraws_all: bool,
     /// The tenant may have edited the rows without knowing that the withdrawals were missing.
     pub is_late: bool,
-    /// The rows have answered requests while the withdrawals were missing.
-    pub was_served: bool,
     pub rewound_to: Option<Timestamp>,
     /// The condition keys that only the policies of other accounts can test.
     pub untested_keys: BTreeSet<String>,
@@ -218,17 +216,12 @@ impl Filter {
 
         let open = PublicAccessBlock { new_acls: false, acls: false, new_policies: false, policies: false };
         let before = access.block.unwrap_or(open);
-        let mut after = PublicAccessBlock {
+        let after = PublicAccessBlock {
             new_acls: self.block(scope, "new public acls", before.new_acls),
             acls: self.block(scope, "public acls", before.acls),
             new_policies: self.block(scope, "new public policies", before.new_policies),
             policies: self.block(scope, "public policies", before.policies),
         };
-        // While these blocks were missing, the bucket may have accepted public ACLs and policies.
-        if self.was_served {
-            after.acls |= after.new_acls && !before.new_acls;
-            after.policies |= after.new_policies && !before.new_policies;
-        }
         if after != before {
             access.block = Some(after);
         }
