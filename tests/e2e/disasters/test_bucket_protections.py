@@ -7,6 +7,7 @@ from support.fleet import one_cell, read
 from support.unsent import (
     bring_back_first_cell,
     fail_over_unnoticed,
+    fail_over_without,
     force_failback,
     merge,
 )
@@ -120,3 +121,38 @@ def test_repeating_an_unsent_default_retention_does_not_hide_that_versions_lack_
     bring_back_first_cell(fleet)
 
     assert outcome(account.s3.delete_object, **OBJECT, VersionId=version) == DENIED
+
+
+def expire(account):
+    rule = {"ID": "all", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
+    account.s3.put_bucket_lifecycle_configuration(Bucket="data", LifecycleConfiguration={"Rules": [rule]})
+
+
+def test_object_that_expired_under_a_rule_which_an_unsent_rewind_removed_is_saved(fleet, account):
+    account.bucket("data")
+    account.s3.put_object(**OBJECT, Body=b"kept")
+    before = rewind_target(fleet, account)
+    expire(account)
+    fleet.standby(account)
+    fail_over_without(fleet, account, lambda: fleet.run("account", "rewind", account.id, "--at", before, "--bucket", "data", "--yes"))
+    # The rule would do this after a day.
+    account.s3.delete_object(**OBJECT)
+    bring_back_first_cell(fleet)
+    fleet.run("account", "timers", account.id, "--confirm", "--yes")
+
+    merge(fleet, account)
+
+    assert read(account.s3, "data", "k") == b"kept"
+    assert [rules["bucket"] for rules in fleet.json("account", "timers", account.id)[0]["paused_rules"]] == ["data"]
+
+
+def test_merge_does_not_replace_an_object_that_the_other_cell_never_had(fleet, account):
+    account.bucket("data")
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.s3.put_object(**OBJECT, Body=b"first"))
+    account.s3.put_object(**OBJECT, Body=b"second", IfNoneMatch="*")
+
+    force_failback(fleet, account)
+
+    assert "never had" in merge(fleet, account)["k"]
+    assert read(account.s3, "data", "k") == b"first"

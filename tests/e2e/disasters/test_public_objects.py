@@ -98,3 +98,14 @@ def test_public_acl_that_an_unsent_block_would_have_refused_grants_nothing(fleet
 
     assert merge(fleet, account) == {}
     assert [read(s3, "data", "c") for s3 in (account.s3, anonymous(fleet))] == [b"x", DENIED]
+
+
+def test_merge_does_not_bring_back_an_acl_whose_revocation_the_other_cell_lacked(fleet, account):
+    target = {"Bucket": "data", "Key": "a"}
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: (account.s3.put_object_acl(**target, ACL="private"), account.s3.delete_object(**target)))
+    force_failback(fleet, account)
+
+    merge(fleet, account)
+
+    assert [read(s3, "data", "a") for s3 in (account.s3, anonymous(fleet))] == [b"x", DENIED]

@@ -310,7 +310,7 @@ impl Rewinder<'_, '_> {
                 return Ok(());
             }
         };
-        bucket_rows::change(self.draft, id, change).map(drop)
+        protections::change_bucket(self.draft, id, change).map(drop)
     }
 
     fn objects(&mut self, name: &str, keys: &[String]) -> Decision<()> {

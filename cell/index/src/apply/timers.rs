@@ -9,7 +9,7 @@ use crate::{
     encryption::NamedKeyId,
     format::V15,
     keys,
-    lifecycle::Lifecycle,
+    lifecycle::{Lifecycle, Rule},
     named_key::KeyState,
     record::{BucketId, Object},
     restrictions::{Item, ItemKind, Paused},
@@ -81,11 +81,15 @@ pub(super) fn pause_rules_of(draft: &mut Draft<'_>, bucket: BucketId) -> Decisio
     set_rules(draft, bucket, Lifecycle { paused, ..lifecycle })
 }
 
-/// Pauses the rules that could expire a version which a recovery has made noncurrent.
-pub(super) fn pause_expiry_of_history(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
+/// Writes nothing if the rules are already paused, so it can be called for each object that comes back.
+pub(super) fn pause_selected_rules(
+    draft: &mut Draft<'_>,
+    bucket: BucketId,
+    is_selected: fn(&Rule) -> bool,
+) -> Decision<()> {
     let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
-    let expiring = lifecycle.rules.iter().filter(|rule| rule.is_enabled && rule.noncurrent.is_some());
-    let paused = BTreeSet::from_iter(expiring.map(|rule| rule.id.clone()).chain(lifecycle.paused.clone()));
+    let selected = lifecycle.rules.iter().filter(|rule| rule.is_enabled && is_selected(rule));
+    let paused = BTreeSet::from_iter(selected.map(|rule| rule.id.clone()).chain(lifecycle.paused.clone()));
     if draft.cell_format < V15 || paused == lifecycle.paused {
         return Ok(());
     }

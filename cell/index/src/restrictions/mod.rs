@@ -32,6 +32,7 @@ use bulkhead_moves::Presence;
 use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// In `Subject::RoleSessions`, all sessions that were obtained with the token of an identity provider.
 pub const WEB_SESSIONS: &str = "identity providers";
@@ -198,6 +199,34 @@ pub fn lacks_changes(view: &dyn Reader, account: AccountId) -> Result<bool, Stor
 pub fn lacks_changes_since(view: &dyn Reader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
     let missing = losses(view, account)?.filter(|loss| !loss.entry.is_lifted);
     Ok(missing.map(|loss| loss.entry.imposed.min(loss.applied)).min())
+}
+
+/// The periods whose changes were missing from the account just before the time `at`, and were never saved. A cell that
+/// served the account then did not know of them.
+pub(crate) fn gaps_before(
+    view: &dyn Reader,
+    account: AccountId,
+    at: Timestamp,
+) -> Result<Vec<RangeInclusive<Timestamp>>, StoreError> {
+    let unsaved = losses(view, account)?.map(|loss| loss.entry).filter(|entry| !entry.is_lifted && entry.imposed < at);
+    let Some(first) = unsaved.map(|entry| entry.imposed).min() else { return Ok(Vec::new()) };
+
+    let mut all = gaps(&of(view, account)?);
+    all.retain(|gap| *gap.end() >= first && *gap.end() < at);
+    // A later loss from the same time on has replaced the entry.
+    Ok(if all.is_empty() { vec![Timestamp::default()..=first] } else { all })
+}
+
+/// The periods whose changes a recovery may have lost, in the order of the recoveries.
+pub(crate) fn gaps(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
+    let mut gaps = Vec::new();
+    for (subject, entry) in restrictions.entries() {
+        if let Subject::LostReplicas(since) = subject {
+            gaps.push(*since..=entry.imposed);
+        }
+    }
+    gaps.sort_by_key(|gap| *gap.end());
+    gaps
 }
 
 /// Whether the account has ever lost changes. Its rows may then have denials that its record shows as lifted.

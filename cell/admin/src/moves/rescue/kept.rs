@@ -147,7 +147,7 @@ fn explain(refusal: &Refusal) -> Option<&'static str> {
         (Refusal::NoObjectLock, "the version is locked; enable object lock on the bucket first"),
         (
             Refusal::PreconditionFailed,
-            "merging would replace an object that may be newer; enable versioning, or download the version",
+            "merging would replace an object that may be newer, or that the other cell never had; enable versioning, or download the version",
         ),
         (Refusal::NoSuchVersion, "the object has a version id; enable versioning on the bucket first"),
         (Refusal::NotImported, "another object has the same version id; download the version instead"),

@@ -24,6 +24,7 @@ use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
+use bulkhead_replica::StoreError;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Applies a tenant's change of a bucket, and records the settings that protect its objects.
@@ -31,9 +32,6 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     let state = usage::bucket(draft, id)?;
     let row = keys::buckets::by_name(&state.name);
     let before = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
-    let old_rules = draft.get(&keys::buckets::lifecycle(id))?.map(|lifecycle| lifecycle.rules).unwrap_or_default();
-    let removes_rule =
-        matches!(&change, BucketChange::Lifecycle { rules, .. } if old_rules.iter().any(|old| !rules.contains(old)));
 
     // An unchanged value still overrides an unsent one.
     let sets_versioning = matches!(change, BucketChange::Versioning { .. });
@@ -49,9 +47,6 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
 
     let Bucket { mode, encryption, owner, .. } = draft.get(&row)?.ok_or(Refusal::NoSuchBucket)?;
     let scope = |setting| scope(&state.name, &before, setting);
-    if removes_rule {
-        record(draft, owner, scope(LIFECYCLE), &())?;
-    }
     if sets_versioning {
         record(draft, owner, scope(VERSIONING), &mode.versioning)?;
     }
@@ -67,12 +62,25 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     Ok(done)
 }
 
+/// Records that the command has changed or removed one of a bucket's lifecycle rules, if it has.
+pub(super) fn track_rules(draft: &mut Draft<'_>, name: &str) -> Result<(), StoreError> {
+    let Some(bucket) = draft.get(&keys::buckets::by_name(name))? else { return Ok(()) };
+    let row = keys::buckets::lifecycle(bucket.id);
+    let [before, after] =
+        [row.get(draft.view())?, draft.get(&row)?].map(|lifecycle| lifecycle.map(|all| all.rules).unwrap_or_default());
+
+    if before.iter().any(|rule| !after.contains(rule)) {
+        record(draft, bucket.owner, scope(name, &bucket, LIFECYCLE), &())?;
+    }
+    Ok(())
+}
+
 /// Records that a bucket was created with object lock, in case an earlier one with its name comes back.
 pub fn track_creation(draft: &mut Draft<'_>, name: &str) -> Decision<()> {
     let row = keys::buckets::by_name(name);
     match draft.get(&row)? {
         Some(bucket) if bucket.mode.object_lock.is_some() && row.get(draft.view())?.is_none() => {
-            record(draft, bucket.owner, scope(name, &bucket, OBJECT_LOCK), &bucket.mode.object_lock)
+            Ok(record(draft, bucket.owner, scope(name, &bucket, OBJECT_LOCK), &bucket.mode.object_lock)?)
         }
         Some(_) | None => Ok(()),
     }
@@ -92,7 +100,7 @@ fn stated_tags(bucket: &str, change: &BucketChange) -> Vec<Subject> {
 /// `None` selects the cell's default.
 pub fn change_undo_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Decision<()> {
     undo::set_days(draft, account, days)?;
-    record(draft, account, UNDO_DAYS.into(), &days)
+    Ok(record(draft, account, UNDO_DAYS.into(), &days)?)
 }
 
 /// Repeats the changes in `new` that no later one has replaced.
@@ -216,13 +224,13 @@ fn scope(name: &str, bucket: &Bucket, setting: &str) -> String {
     format!("bucket {name} {}{setting}", bucket.created.0)
 }
 
-fn record(draft: &mut Draft<'_>, account: AccountId, scope: String, value: &impl Serialize) -> Decision<()> {
+fn record(draft: &mut Draft<'_>, account: AccountId, scope: String, value: &impl Serialize) -> Result<(), StoreError> {
     if draft.cell_format < V15 || account.is_reserved() {
         return Ok(());
     }
 
     let what = serde_json::to_string(value).expect("plain data");
-    Ok(impose(draft, account, [Subject::Denial { scope, what }])?)
+    impose(draft, account, [Subject::Denial { scope, what }])
 }
 
 fn latest<T: DeserializeOwned>(changes: &Withdrawals, scope: &str) -> Option<T> {

@@ -12,7 +12,7 @@ use crate::{
         restrictions::{entry, paused, unreported},
     },
     restrictions::{
-        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, revocations::Revocation, undue,
+        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps, revocations::Revocation, undue,
     },
 };
 use bulkhead_model::{
@@ -20,7 +20,7 @@ use bulkhead_model::{
     restrictions::{Entry, Restrictions, Subject},
 };
 use bulkhead_replica::StoreError;
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::collections::BTreeSet;
 
 const ROLE_ID_PREFIX: &str = "AROA";
 
@@ -117,18 +117,6 @@ pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions)
         missed = missed.merge(&Vec::from_iter(markers.map(|(subject, _)| (subject.clone(), entry))).into());
     }
     missed
-}
-
-/// The periods whose changes a recovery may have lost, in the order of the recoveries.
-fn gaps(restrictions: &Restrictions) -> Vec<RangeInclusive<Timestamp>> {
-    let mut gaps = Vec::new();
-    for (subject, entry) in restrictions.entries() {
-        if let Subject::LostReplicas(since) = subject {
-            gaps.push(*since..=entry.imposed);
-        }
-    }
-    gaps.sort_by_key(|gap| *gap.end());
-    gaps
 }
 
 fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {

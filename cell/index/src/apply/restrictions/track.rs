@@ -1,7 +1,7 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    awaits_review,
+    awaits_review, protections,
     recreated::{self, DELETED, OWN_SETTINGS},
     rewound,
     rows::{ItemRow, account_of},
@@ -82,6 +82,10 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         Source::Rewind(account) if !rows.is_empty() => rewound::restrict(draft, account, &rows)?,
         Source::Directory => return Ok(()),
         Source::Request | Source::Rewind(_) | Source::Transfer => {}
+    }
+
+    for row in rows.iter().filter(|row| row.item.kind == ItemKind::Lifecycle) {
+        protections::track_rules(draft, &buckets::name(&row.item.name)?)?;
     }
 
     let mut changes = changed_keys(draft)?;

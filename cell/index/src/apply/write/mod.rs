@@ -136,7 +136,8 @@ impl Writer<'_, '_> {
     pub fn keeping_history<T>(&mut self, key: &str, write: impl FnOnce(&mut Self) -> Decision<T>) -> Decision<T> {
         let versioning = self.state.mode.versioning;
         if versioning != Versioning::Never {
-            super::timers::pause_expiry_of_history(self.draft, self.bucket)?;
+            // The write makes a version noncurrent.
+            super::timers::pause_selected_rules(self.draft, self.bucket, |rule| rule.noncurrent.is_some())?;
         }
         if versioning == Versioning::Suspended
             && self.draft.cell_format >= V15

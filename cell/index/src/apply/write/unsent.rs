@@ -13,12 +13,14 @@ use crate::{
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
     replication::Selected,
+    restrictions::gaps_before,
     unsent::{self, Kept, Locks, Origin},
     version::{BucketMode, ObjectLock, Version, Versioning},
 };
 use bulkhead_cell_limits::moves::UNSENT_KEPT_DAYS;
-use bulkhead_model::{AccountId, ClaimId};
+use bulkhead_model::{AccountId, ClaimId, Timestamp};
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 
 /// Creates the account's hidden bucket, unless it has one.
 pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decision<()> {
@@ -62,11 +64,7 @@ pub(in crate::apply) fn keep(
         }),
     }?;
 
-    let expires = draft.get(&keys::buckets::lifecycle(at.bucket))?.is_some_and(|rules| rules.paused.is_empty());
-    if expires && draft.cell_format >= V15 {
-        timers::pause_rules_of(draft, at.bucket)?;
-    }
-    Ok(())
+    timers::pause_selected_rules(draft, at.bucket, |_| true)
 }
 
 /// Moves a version from the hidden bucket into its own. Does nothing if it is not kept any more.
@@ -105,12 +103,17 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
         let state = usage::bucket(draft, at.bucket)?;
         restrictions::objects::remove_blocked_grants(draft, &state, &mut object.marks, origin.modified)?;
         let kinds = Vec::from_iter(restrictions::objects::possible_losses(&object.marks));
-        let since = origin.failed_over.unwrap_or(origin.modified);
+        let failed_over = origin.failed_over.unwrap_or(origin.modified);
+        let unseen = gaps_before(draft.view(), state.owner, failed_over)?;
+        let since = unseen.iter().map(|gap| *gap.start()).fold(failed_over, Timestamp::min);
         restrictions::objects::restrict_revived(draft, state.owner, &bucket, &kinds, since)?;
         batch(draft, (at.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
             Versioning::Enabled => insert(writer, at, origin, object),
-            Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object),
+            Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object, &unseen),
         })?;
+
+        // The rules were set or confirmed without this version in mind, and it may already be overdue.
+        timers::pause_selected_rules(draft, at.bucket, |_| true)?;
     }
     if is_last {
         buckets::delete(draft, hidden, &name)?;
@@ -135,16 +138,18 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
     } else {
         versions::keep(writer.draft, at, &object);
     }
-
-    // A rule may have put a delete marker only because this version was missing.
-    if writer.draft.cell_format >= V15 && writer.draft.get(&objects::row(at.bucket, at.key))?.is_none() {
-        return timers::pause_rules_of(writer.draft, at.bucket);
-    }
-    timers::pause_expiry_of_history(writer.draft, at.bucket)
+    Ok(())
 }
 
-/// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older.
-fn overwrite(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Object) -> Decision<()> {
+/// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older and was known to the cell
+/// that accepted the PUT. That cell lacked the writes of the `unseen` periods.
+fn overwrite(
+    writer: &mut Writer<'_, '_>,
+    at: At<'_>,
+    origin: Origin,
+    object: Object,
+    unseen: &[RangeInclusive<Timestamp>],
+) -> Decision<()> {
     if !origin.version.is_null {
         return Err(Refusal::NoSuchVersion.into());
     }
@@ -152,7 +157,9 @@ fn overwrite(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Ob
         Some(current) => Some(current.modified),
         None => newest_marker(writer.draft, at)?.map(|marker| marker.id.written()),
     };
-    if newest.is_some_and(|newest| newest > origin.modified || Some(newest) >= origin.failed_over) {
+    let is_unseen = |written| unseen.iter().any(|gap| gap.contains(&written));
+    if newest.is_some_and(|newest| newest > origin.modified || Some(newest) >= origin.failed_over || is_unseen(newest))
+    {
         return Err(Refusal::PreconditionFailed.into());
     }
     let stored = writer.put(at.key, &Condition::default(), object, Content::Kept)?;
