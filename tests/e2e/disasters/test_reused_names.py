@@ -99,3 +99,18 @@ def test_rewind_does_not_put_a_user_back_into_the_earlier_group_of_a_name(fleet,
 
     assert iam.list_groups_for_user(UserName="app")["Groups"] == []
     assert outcome(user.s3.list_buckets) == DENIED
+
+
+def test_tag_of_a_new_queue_does_not_open_the_messages_of_the_old_one(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app", policy(allow(Condition={"StringEquals": {"aws:ResourceTag/class": "open"}})))
+    url = sqs.create_queue(QueueName="jobs", tags={"class": "open"})["QueueUrl"]
+
+    def change():
+        sqs.tag_queue(QueueUrl=url, Tags={"class": "closed"})
+        sqs.delete_queue(QueueUrl=url)
+        sqs.create_queue(QueueName="jobs", tags={"class": "open"})
+
+    lose(fleet, account, change)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED

@@ -101,7 +101,8 @@ fn restored(
     let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
         writer.keeping_history(at.key, |writer| writer.put(at.key, &Condition::default(), object, content)).map(drop)
-    })
+    })?;
+    super::timers::pause_expiry_of_history(draft, at.bucket)
 }
 
 fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> Decision<()> {

@@ -348,6 +348,10 @@ impl Rewinder<'_, '_> {
         }
         restrictions::objects::restrict_revived(self.draft, account, name, &revived, self.rewind.target.at)?;
 
+        if !changes.is_empty() {
+            timers::pause_expiry_of_history(self.draft, bucket.id)?;
+        }
+
         let replicate = if self.rewind.is_guarded { Replicate::ByRules } else { Replicate::Never };
         let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.rewind.counts);
         write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {

@@ -81,6 +81,11 @@ pub(super) fn pause_rules_of(draft: &mut Draft<'_>, bucket: BucketId) -> Decisio
     set_rules(draft, bucket, Lifecycle { paused, ..lifecycle })
 }
 
+/// Accompanies a write of a rewind or a restore, which makes a version noncurrent.
+pub(super) fn pause_expiry_of_history(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
+    pause_selected_rules(draft, bucket, |rule| rule.noncurrent.is_some())
+}
+
 /// Writes nothing if the rules are already paused, so it can be called for each object that comes back.
 pub(super) fn pause_selected_rules(
     draft: &mut Draft<'_>,

@@ -3,7 +3,7 @@
 //! Scopes contain names, so opening the new resource lifts the entries of the old one. Copies of those entries under
 //! another scope stay in force, and apply to any state that is older than the original entry.
 
-use super::{attributes, revocations::Revocation};
+use super::attributes::LATEST_VALUE;
 use bulkhead_model::restrictions::Subject;
 
 const PREFIX: &str = "earlier ";
@@ -12,14 +12,13 @@ pub fn scope(original: &str) -> String {
     format!("{PREFIX}{original}")
 }
 
-/// `None` unless the subject revokes a permission on the resource, which is given as in `queue jobs`.
+/// `None` unless the subject restricts the resource, which is given as in `queue jobs`.
 pub fn copy(subject: &Subject, resource: &str) -> Option<Subject> {
-    let copy = with_scope(subject, |original| {
+    with_scope(subject, |original| {
         let rest = original.strip_prefix(resource)?;
-        (rest.is_empty() || rest.starts_with(' ')).then(|| scope(original))
-    })?;
-    let is_revocation = Revocation::of(subject).is_some() && !attributes::is_tag(subject);
-    (is_revocation || matches!(subject, Subject::Remainder { .. })).then_some(copy)
+        let is_own = rest.is_empty() || rest.starts_with([' ', ':']);
+        (is_own && !rest.ends_with(LATEST_VALUE)).then(|| scope(original))
+    })
 }
 
 pub fn original(copy: &Subject) -> Option<Subject> {

@@ -4,11 +4,13 @@
 //! attribute, only a record of the request shows which of the two came later.
 
 use super::{
+    Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
+    grants,
     statements::{self, ANY, Document},
     withdrawals::{ANY_STATEMENT, remainder},
 };
-use crate::identity::Identity;
+use crate::{identity::Identity, queue::Queue};
 use bulkhead_model::restrictions::{Restrictions, Subject};
 use std::collections::BTreeSet;
 
@@ -33,9 +35,21 @@ pub fn tags_removed(resource: &str, keys: &[String]) -> Vec<Subject> {
     keys.iter().map(subject).collect()
 }
 
-/// The key of an alias, or the retention period or `RedriveAllowPolicy` of a queue.
+/// The key of an alias, the path of an identity, or the retention period or `RedriveAllowPolicy` of a queue.
 pub fn value_set(resource: &str, value: &str) -> Vec<Subject> {
     vec![Subject::Denial { scope: format!("{resource}{LATEST_VALUE}"), what: value.into() }]
+}
+
+pub fn alias_deleted(name: &str) -> Vec<Subject> {
+    vec![Subject::Grant { scope: format!("{name}{LATEST_VALUE}"), what: ANY.into() }]
+}
+
+/// Withdraws all dead-letter queues but `kept` from a queue, or from a topic's subscription of the queue `subscriber`.
+pub fn dead_letters_set(scope: String, subscriber: Option<&str>, kept: Option<&str>) -> Vec<Subject> {
+    let prefix = format!("dead letters {}", subscriber.map(|queue| format!("{queue} ")).unwrap_or_default());
+    let what = format!("{ANY}{prefix}");
+    let kept = kept.map(|queue| remainder(&scope, &what, &format!("{prefix}{queue}")));
+    kept.into_iter().chain([Subject::Grant { scope, what }]).collect()
 }
 
 /// Takes the ids of the user and the group.
@@ -75,7 +89,11 @@ pub fn deleted(resource: &str) -> Vec<Subject> {
 }
 
 pub fn unsubscribed(topic: &str, id: &str) -> Vec<Subject> {
-    vec![Subject::Grant { scope: format!("topic {topic}"), what: format!("subscription id {id}") }]
+    let webhook = Item::new(ItemKind::Queue, format!("{}{id}", Queue::WEBHOOK_PREFIX));
+    vec![
+        Subject::Grant { scope: format!("topic {topic}"), what: format!("subscription id {id}") },
+        grants::delivery(&webhook),
+    ]
 }
 
 pub fn session_issued(policy: &str) -> Vec<Subject> {

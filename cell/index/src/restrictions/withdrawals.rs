@@ -262,7 +262,7 @@ impl Withdrawals {
     }
 
     pub fn grants(&self, scope: &str) -> impl Iterator<Item = &String> {
-        self.grants.get(scope).into_iter().flat_map(BTreeMap::keys)
+        self.with_predecessors(scope).flat_map(BTreeMap::keys)
     }
 
     /// The statements that a scope had after its withdrawals, and has not lost since.
@@ -314,8 +314,11 @@ impl Withdrawals {
     }
 
     fn of(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
-        let earlier = self.grants.get(&predecessors::scope(scope));
-        self.grants.get(scope).into_iter().chain(earlier).flat_map(BTreeMap::values)
+        self.with_predecessors(scope).flat_map(BTreeMap::values)
+    }
+
+    fn with_predecessors(&self, scope: &str) -> impl Iterator<Item = &BTreeMap<String, Withdrawal>> {
+        self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::scope(scope)))
     }
 }
 

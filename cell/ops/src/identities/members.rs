@@ -169,6 +169,7 @@ impl Edit<'_> {
         if let Some(path) = new_path {
             check_path(path)?;
             identity.path = path.to_owned();
+            self.override_unsent(restrictions::requests::value_set(&identity.id, path))?;
         }
         if let Some(new) = new_name {
             check_name_of(kind, new)?;

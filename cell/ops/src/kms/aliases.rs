@@ -62,7 +62,8 @@ impl Keys<'_, '_> {
         self.change_alias(name, |keys, found| {
             let alias = found.ok_or_else(|| missing_alias(&keys.alias_arn(name)))?;
             keys.authorised(alias.key).map(|_| None)
-        })
+        })?;
+        self.edit.override_unsent(requests::alias_deleted(name))
     }
 
     /// Replaces an alias by what `change` returns.

@@ -254,7 +254,13 @@ impl Topics<'_> {
         let topic_arn = topic_of(arn)?;
         self.update("sns:SetSubscriptionAttributes", topic_arn, |edit, topic| {
             let at = position(topic, arn).ok_or_else(not_found)?;
-            self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[at], (name, value))
+            self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[at], (name, value))?;
+            if name == "RedrivePolicy" {
+                let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[at];
+                let scope = format!("topic {}", topic.name);
+                edit.override_unsent(requests::dead_letters_set(scope, Some(queue), dead_letter_queue.as_deref()))?;
+            }
+            Ok(())
         })
         .await
     }

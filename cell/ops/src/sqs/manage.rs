@@ -79,13 +79,7 @@ impl Sqs<'_> {
         }
         self.edit(values, |sqs, edit| {
             let queue = sqs.changed(edit, &sqs.authorised(edit.view, name)?, change)?;
-            let mut stated = stated_attributes(name, change);
-            if matches!(change, Change::SetAttributes(all) if all.iter().any(|(attribute, _)| attribute == "Policy")) {
-                let policy =
-                    queue.iter().flat_map(|queue| &queue.attributes).filter(|(attribute, _)| attribute == "Policy");
-                stated.extend(requests::policy_set(format!("queue {name}"), policy.map(|(_, text)| text.as_str())));
-            }
-
+            let stated = queue.as_ref().map(|queue| stated_attributes(queue, change)).unwrap_or_default();
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
             edit.override_unsent(stated)
         })
@@ -139,17 +133,22 @@ impl Sqs<'_> {
     }
 }
 
-fn stated_attributes(name: &str, change: &Change) -> Vec<Subject> {
-    let resource = format!("queue {name}");
+fn stated_attributes(queue: &Queue, change: &Change) -> Vec<Subject> {
+    let resource = format!("queue {}", queue.name);
     match change {
         Change::Tag(tags) => requests::tags_set(&resource, tags),
         Change::Untag(keys) => requests::tags_removed(&resource, keys),
         Change::SetAttributes(attributes) => {
-            let policies = attributes.iter().filter(|(name, value)| name == ALLOW_POLICY && !value.is_empty());
-            let periods = attributes.iter().filter(|(name, _)| name == "MessageRetentionPeriod");
-            let periods =
-                periods.flat_map(|(_, seconds)| requests::value_set(&format!("{resource} retention"), seconds));
-            policies.flat_map(|(_, policy)| requests::value_set(&resource, policy)).chain(periods).collect()
+            let policy = queue.attributes.iter().find(|(name, _)| name == "Policy").map(|(_, text)| text.as_str());
+            let dead_letters = queue.dead_letters.as_ref().map(|to| to.queue.as_str());
+            let stated = attributes.iter().flat_map(|(name, value)| match name.as_str() {
+                "Policy" => requests::policy_set(resource.clone(), policy.into_iter()),
+                "RedrivePolicy" => requests::dead_letters_set(resource.clone(), None, dead_letters),
+                "MessageRetentionPeriod" => requests::value_set(&format!("{resource} retention"), value),
+                ALLOW_POLICY if !value.is_empty() => requests::value_set(&resource, value),
+                _ => Vec::new(),
+            });
+            stated.collect()
         }
         Change::Delete | Change::Purge | Change::AddPermission { .. } | Change::RemovePermission(_) => Vec::new(),
     }

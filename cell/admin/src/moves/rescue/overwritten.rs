@@ -5,7 +5,7 @@ use super::search::Place;
 use crate::moves::error::MoveError;
 use bulkhead_cell_index::{
     format,
-    keys::{self, objects, within},
+    keys::{self, within},
     record::Object,
     restrictions,
     undo::{Before, Item, OBJECT},
@@ -25,13 +25,10 @@ pub(super) fn find(view: &impl Reader, place: &Place) -> Result<Option<Object>, 
     unsent::version(view, *bucket, key, *id)?.map_or_else(|| in_log(view, place), |object| Ok(Some(object)))
 }
 
-/// The last state of an object that was overwritten while the account lacked changes.
+/// The last state of an object that was overwritten or deleted while the account lacked changes.
 pub(super) fn in_log(view: &dyn Reader, (bucket, key, id): &Place) -> Result<Option<Object>, MoveError> {
     let Some(state) = keys::buckets::state(*bucket).get(view)? else { return Ok(None) };
     let Some(since) = restrictions::lacks_changes_since(view, state.owner)? else { return Ok(None) };
-    if objects::row(*bucket, key).get(view)?.is_none() {
-        return Ok(None);
-    }
 
     let item = Item { bucket: &state.name, kind: OBJECT, key };
     let prefix = keys::undo::of_item(state.owner, item);

@@ -163,11 +163,14 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         timers::pause_key_deletions(draft, account)?;
     }
 
-    let mut served_until = Timestamp::default();
-    if let Presence::Serving { .. } = residence::of(draft.view(), account)?.presence {
-        protections::report_late_guards(draft, account, &new)?;
-        served_until = Timestamp(u64::MAX);
-    }
+    // A copy may itself come from a cell that lacked changes.
+    let served_until = match residence::of(draft.view(), account)?.presence {
+        Presence::Serving { .. } => Timestamp(u64::MAX),
+        Presence::Copy { .. } | Presence::Fenced { .. } | Presence::Absent { .. } => {
+            restrictions::gaps(&own).last().map(|gap| *gap.end()).unwrap_or_default()
+        }
+    };
+    protections::report_late_guards(draft, account, &new.clone().filter(|_, entry| entry.imposed < served_until))?;
 
     let mut filter = filter_for(draft, account, &guards::with_wider_blocks(&new, served_until))?;
     filter.is_late = true;

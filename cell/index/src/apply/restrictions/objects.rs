@@ -2,6 +2,7 @@
 
 use super::{inherit_denials, update};
 use crate::{
+    access::Ownership,
     apply::{Decision, draft::Draft},
     bookkeeping::BucketState,
     command::ObjectChange,
@@ -9,7 +10,7 @@ use crate::{
     encryption::{KeyKind, NamedKeyUse},
     format::V15,
     keys,
-    record::Object,
+    record::{BucketId, Object},
     restrictions::{self, Item, ItemKind, Paused, StoredRestriction, guards::Guard},
     version::Marks,
 };
@@ -51,23 +52,15 @@ pub fn track(
     kinds.into_iter().try_for_each(|kind| impose(draft, state.owner, state.name.clone(), kind))
 }
 
-/// Setting an ACL or tags may change nothing here, and yet withdraw access that an unsent write of the object grants.
-pub fn track_unseen(
-    draft: &mut Draft<'_>,
-    state: &BucketState,
-    before: &Marks,
-    change: &ObjectChange,
-) -> Result<(), StoreError> {
+/// A request may withdraw nothing here, and yet override an unsent change or write of the object.
+pub fn track_unseen(draft: &mut Draft<'_>, state: &BucketState, change: &ObjectChange) -> Result<(), StoreError> {
     let kind = match change {
-        ObjectChange::Acl(acl) if *acl == before.acl => ItemKind::ObjectAcls,
-        ObjectChange::Tags(tags) if *tags == before.tags => ItemKind::ObjectTags,
-        ObjectChange::Acl(_)
-        | ObjectChange::Tags(_)
-        | ObjectChange::LegalHold(_)
-        | ObjectChange::Retention { .. }
-        | ObjectChange::Restore => {
-            return Ok(());
+        ObjectChange::Acl(_) => ItemKind::ObjectAcls,
+        ObjectChange::Tags(_) => ItemKind::ObjectTags,
+        ObjectChange::LegalHold(true) | ObjectChange::Retention { retention: Some(_), .. } => {
+            ItemKind::ObjectProtection
         }
+        ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::Restore => return Ok(()),
     };
 
     let may_have_unsent = restrictions::may_have_unsent(draft.view(), state.owner)?;
@@ -78,6 +71,7 @@ pub fn track_unseen(
 /// its KMS key.
 pub fn track_overwrite(
     draft: &mut Draft<'_>,
+    bucket: BucketId,
     state: &BucketState,
     old: &Object,
     new: &Object,
@@ -85,6 +79,14 @@ pub fn track_overwrite(
     // The ETag of an encrypted object changes with every copy.
     let may_be_copy = old.len == new.len;
     let has_new_key = protecting_key(new).is_some() && protecting_key(new) != protecting_key(old);
+
+    // A copy onto itself also overrides unsent changes of the object.
+    let has_same_contents = may_be_copy && (old.etag == new.etag || protecting_key(new).is_some());
+    if has_same_contents && restrictions::may_have_unsent(draft.view(), state.owner)? {
+        let has_acls =
+            draft.get(&keys::buckets::access(bucket))?.is_some_and(|access| access.ownership != Ownership::Enforced);
+        track(draft, state, has_acls.then_some(ItemKind::ObjectAcls).into_iter().chain([ItemKind::ObjectTags]))?;
+    }
 
     let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectProtection));
     track(draft, state, kinds.filter(|kind| may_be_copy || *kind == ItemKind::ObjectAcls))

@@ -38,7 +38,9 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     let sets_lock = matches!(change, BucketChange::ObjectLock { .. });
     let blocks_customer_keys = matches!(change, BucketChange::Encryption { allows_customer_keys: Some(false), .. });
     let tags = stated_tags(&state.name, &change);
-    if !tags.is_empty() && restrictions::lacks_changes(draft.view(), state.owner)? {
+    let lacks_changes = restrictions::lacks_changes(draft.view(), state.owner)?;
+    let overrides_key = lacks_changes && matches!(change, BucketChange::Encryption { default: Some(_), .. });
+    if lacks_changes && !tags.is_empty() {
         impose(draft, state.owner, tags)?;
     }
 
@@ -56,7 +58,7 @@ pub fn change_bucket(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
     if blocks_customer_keys || encryption.allows_customer_keys != before.encryption.allows_customer_keys {
         record(draft, owner, scope(CUSTOMER_KEYS), &encryption.allows_customer_keys)?;
     }
-    if encryption.has_default_key() && encryption.default.key != before.encryption.default.key {
+    if encryption.has_default_key() && (overrides_key || encryption.default.key != before.encryption.default.key) {
         objects::track(draft, &state, [ItemKind::ObjectProtection])?;
     }
     Ok(done)

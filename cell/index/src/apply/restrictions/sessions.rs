@@ -76,7 +76,8 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
 /// Leaves out the changes of tags that no policy of the account tests.
 fn without_labels(draft: &Draft<'_>, account: AccountId, all: Restrictions) -> Result<Restrictions, StoreError> {
     let key = |subject: &Subject| attributes::key(subject, attributes::OF_RESOURCE);
-    let labels = untested_keys(draft, account, all.entries().filter_map(|(subject, _)| key(subject)).collect())?;
+    let mut labels = untested_keys(draft, account, all.entries().filter_map(|(subject, _)| key(subject)).collect())?;
+    labels.retain(|key| !restrictions::requests::is_tested_by_sessions(&all, key));
     Ok(all.filter(|subject, _| key(subject).is_none_or(|key| !labels.contains(&key))))
 }
 

@@ -224,7 +224,7 @@ fn changed_grants<'r>(
     let mut deleted = Filter::default();
     let mut changes = Vec::new();
     let mut is_creation = true;
-    let mut is_repeated = false;
+    let mut has_queue = false;
     let mut is_whole_row = false;
     let lacks_changes = source == Source::Request && restrictions::lacks_changes(draft.view(), owner)?;
     for row in rows {
@@ -233,12 +233,10 @@ fn changed_grants<'r>(
         let new = draft.now(*family, key)?;
         // Deleting one of these and creating it again is another way to change it.
         is_creation &= old.is_none() && !matches!(item.kind, ItemKind::Alias | ItemKind::Logging);
-        if old == new {
-            if source != Source::Request || item.kind == ItemKind::AccessKey {
-                continue;
-            }
-            is_repeated = true;
+        if old == new && (source != Source::Request || item.kind == ItemKind::AccessKey) {
+            continue;
         }
+        has_queue |= item.kind == ItemKind::Queue;
         if is_resource_deleted(draft, row)? {
             if item.kind == ItemKind::BucketAccess && (old.is_some() || lacks_changes) {
                 let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
@@ -267,6 +265,8 @@ fn changed_grants<'r>(
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
+    // The request may have restated anything in the row. Those for queues record what they state themselves.
+    let is_repeated = before.seen == after.seen && !has_queue;
     if lacks_changes && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag)) {
         assume_widest_access(&mut before, &after, is_repeated || is_whole_row);
     }

@@ -73,7 +73,7 @@ pub(in crate::apply) fn change_marks(
         *status = Status::of_replica(is_held_by_source, source_tags);
     }
     let before = object.marks.clone();
-    restrictions::objects::track_unseen(draft, &state, &before, &change)?;
+    restrictions::objects::track_unseen(draft, &state, &change)?;
     set(&mut object.marks, change, draft.time())?;
     if is_replicated {
         object.replication =

@@ -123,7 +123,7 @@ impl Writer<'_, '_> {
         self.change.remove(removed);
         let mut object = Object { modified: now, version, marks, ..object };
         if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Kept)) {
-            restrictions::objects::track_overwrite(self.draft, &self.state, current, &object)?;
+            restrictions::objects::track_overwrite(self.draft, self.bucket, &self.state, current, &object)?;
         }
         object.replication = status(self.draft, (self.bucket, &self.state), Selected::object(key, &object))?;
         self.admit(at, &object, content)?;
@@ -135,10 +135,6 @@ impl Writer<'_, '_> {
     /// and gets a version id instead.
     pub fn keeping_history<T>(&mut self, key: &str, write: impl FnOnce(&mut Self) -> Decision<T>) -> Decision<T> {
         let versioning = self.state.mode.versioning;
-        if versioning != Versioning::Never {
-            // The write makes a version noncurrent.
-            super::timers::pause_selected_rules(self.draft, self.bucket, |rule| rule.noncurrent.is_some())?;
-        }
         if versioning == Versioning::Suspended
             && self.draft.cell_format >= V15
             && let Some(Found::Old(_)) = history::find(self.draft, self.bucket, key, VersionName::Null)?

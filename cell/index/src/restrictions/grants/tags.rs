@@ -22,11 +22,15 @@ impl Filter {
         tags.retain(|tag| is_saved(&tag.0) || self.is_current(&scope, attributes::of_resource(tag)));
 
         let present = tags.iter().filter(|(key, _)| !is_saved(key)).map(attributes::of_resource).collect();
-        for (key, value) in self.missing_denials(&scope, present).iter().filter_map(|one| attributes::tag(one)) {
-            set(tags, &key, &value);
-        }
-
+        let latest: Tags =
+            self.missing_denials(&scope, present).iter().filter_map(|one| attributes::tag(one)).collect();
+        latest.iter().for_each(|(key, value)| set(tags, key, value));
         let after = tags.clone();
+
+        // Each resource that has had this name can have its own value.
+        for (key, value) in latest.iter().filter(|(key, value)| get(&after, key) != Some(value)) {
+            save(tags, key, value);
+        }
         for (key, _) in before.iter().chain(&after).filter(|(key, _)| get(&before, key) != get(&after, key)) {
             if !is_saved(key) && key != LATER_NAME {
                 save(tags, key, get(&before, key).unwrap_or(earlier::ABSENT));
