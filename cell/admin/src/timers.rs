@@ -107,6 +107,7 @@ fn describe(item: &Item) -> String {
         ItemKind::LateRevocation if name == restrictions::CHAINED_SESSIONS => {
             return "sessions and share links (those that may stem from the withdrawn access have ended)".into();
         }
+        ItemKind::LateRevocation if name.starts_with(restrictions::PRINCIPALS_OF) => return name.into(),
         ItemKind::NewerBackup => "backup of",
         ItemKind::Alias => "KMS",
         ItemKind::AccessKey | ItemKind::LateRevocation => "access key",

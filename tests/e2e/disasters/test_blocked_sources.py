@@ -67,3 +67,36 @@ def test_topic_keeps_sending_if_both_versions_of_the_policy_allow_it(fleet, acco
 
     sns.publish(TopicArn=topic, Message="news")
     assert queue.has_messages()
+
+
+def test_topic_keeps_sending_to_a_queue_that_was_created_again_without_a_policy(fleet, account):
+    sns = account.client("sns")
+    queue = Queue(account, "feed")
+    queue.set_policy(allow, "sns")
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.arn)
+
+    lose(fleet, account, lambda: (queue.sqs.delete_queue(QueueUrl=queue.url), Queue(account, "feed")))
+
+    sns.publish(TopicArn=topic, Message="news")
+    assert queue.has_messages()
+
+
+def test_admitting_a_bucket_to_one_queue_does_not_admit_it_to_another(fleet, account):
+    closed, other = (Queue(account, name) for name in ("closed", "other"))
+    closed.set_policy(allow, "s3")
+    account.bucket("data")
+    rules = [{"QueueArn": queue.arn, "Events": [f"s3:Object{event}:*"]} for queue, event in [(closed, "Created"), (other, "Removed")]]
+    account.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={"QueueConfigurations": rules})
+    closed.sqs.purge_queue(QueueUrl=closed.url)
+
+    def change():
+        other.set_policy(deny, "s3")
+        other.set_policy(allow, "s3")
+        account.s3.delete_bucket(Bucket="data")
+        closed.set_policy(allow, "sns")
+
+    lose(fleet, account, change, "rewind")
+
+    wait("the bucket", lambda: account.fill("data", 1))
+    assert not closed.has_messages()

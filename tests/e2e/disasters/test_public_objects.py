@@ -10,6 +10,7 @@ from support.disasters import (
 )
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read, wait
+from support.policies import allow, policy
 from support.sessions import anonymous
 from support.unsent import (
     bring_back_first_cell,
@@ -109,3 +110,19 @@ def test_merge_does_not_bring_back_an_acl_whose_revocation_the_other_cell_lacked
     merge(fleet, account)
 
     assert [read(s3, "data", "a") for s3 in (account.s3, anonymous(fleet))] == [b"x", DENIED]
+
+
+def test_acl_that_a_partner_set_after_an_unsent_revocation_grants_nothing(fleet, account):
+    partner = fleet.account("partner")
+    grantee = "id=" + partner.s3.list_buckets()["Owner"]["ID"]
+    grant = allow("s3:PutObjectAcl", "arn:aws:s3:::data/*", Principal={"AWS": partner.id})
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(grant))
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.s3.delete_bucket_policy(Bucket="data"))
+    # The partner's own cell is down, so the owner makes its request.
+    account.s3.put_object_acl(Bucket="data", Key="a", GrantRead=grantee)
+
+    bring_back_first_cell(fleet)
+
+    assert read(partner.s3, "data", "a") == DENIED
+    assert "principals that lost access to bucket data" in fleet.run("account", "timers", account.id).output

@@ -38,6 +38,8 @@ use std::ops::RangeInclusive;
 pub const WEB_SESSIONS: &str = "identity providers";
 /// Likewise, those that were obtained with the session of another role.
 pub const CHAINED_SESSIONS: &str = "roles";
+/// In the name of an `ItemKind::LateRevocation`, precedes a resource.
+pub const PRINCIPALS_OF: &str = "principals that lost access to ";
 /// The tag with the name that a user or group has lost. Managing it requires permission for that name too.
 pub const LATER_NAME: &str = "bulkhead:later-name";
 /// The attribute of a webhook's queue that holds its topic and its withdrawn subscription.

@@ -221,8 +221,8 @@ struct Withdrawal {
 pub struct Withdrawals {
     grants: BTreeMap<String, BTreeMap<String, Withdrawal>>,
     denials: BTreeMap<String, Vec<String>>,
-    /// The denials that were removed from any scope.
-    lifted: BTreeSet<String>,
+    /// The denials that were removed, each with the scopes that had it.
+    lifted: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Withdrawals {
@@ -246,15 +246,19 @@ impl Withdrawals {
             }
         }
         for (subject, entry) in restrictions.entries() {
-            if let (Subject::Denial { what, .. }, true) = (subject, entry.is_lifted) {
-                all.lifted.insert(what.clone());
+            if let (Subject::Denial { scope, what }, true) = (subject, entry.is_lifted) {
+                all.lifted.entry(what.clone()).or_default().insert(scope.clone());
             }
         }
         all
     }
 
     pub fn is_lifted_anywhere(&self, denial: &str) -> bool {
-        self.lifted.contains(denial)
+        self.lifted.contains_key(denial)
+    }
+
+    pub fn is_lifted(&self, scope: &str, denial: &str) -> bool {
+        self.lifted.get(denial).is_some_and(|scopes| scopes.contains(scope))
     }
 
     pub fn is_empty(&self) -> bool {

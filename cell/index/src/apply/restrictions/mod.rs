@@ -1,6 +1,7 @@
 //! Makes the rows of an account comply with its restrictions.
 
 pub(super) mod objects;
+mod principals;
 pub(super) mod protections;
 mod recreated;
 mod rewound;

@@ -48,7 +48,9 @@ pub(super) fn withdraw(
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let mut changes = Vec::new();
     for subject in restrictions::of(draft.view(), account)?.imposed() {
-        if let Some(copy) = predecessors::copy(subject, new).filter(|_| !new.starts_with("topic "))
+        if subject.scope() == Some(&format!("{new} sources")) {
+            changes.push((subject.clone(), false));
+        } else if let Some(copy) = predecessors::copy(subject, new).filter(|_| !new.starts_with("topic "))
             && let Some(original) = draft.get(&keys::restrictions::entry(account, subject))?
         {
             draft.put(keys::restrictions::entry(account, &copy), &StoredRestriction { subject: copy, ..original });

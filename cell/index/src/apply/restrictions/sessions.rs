@@ -1,7 +1,7 @@
 //! Ends the role sessions that may have been issued only because a revocation arrived late, and reports the keys
 //! that may have made other changes meanwhile.
 
-use super::{impose, pause_deliveries, rows::ItemRow, untested_keys};
+use super::{impose, pause_deliveries, principals, rows::ItemRow, untested_keys};
 use crate::{
     apply::draft::Draft,
     copy,
@@ -51,6 +51,10 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     }
     if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
+
+        let first = first_marker(new, Revocation::Other);
+        let repetitions = own.clone().filter(|_, entry| first.is_some_and(|first| entry.imposed >= first));
+        principals::report_late(draft, account, &new.merge(&repetitions))?;
     }
     // The link of a role does not record which session of a user has assumed that role.
     if new.imposed().any(|subject| matches!(subject, Subject::Session(_) | Subject::Links(_))) {
@@ -120,7 +124,7 @@ pub(super) fn missed_before_activation(own: &Restrictions, known: &Restrictions)
     missed
 }
 
-fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
+pub(super) fn report(draft: &mut Draft<'_>, account: AccountId, key: &str) {
     let item = Item::new(ItemKind::LateRevocation, key);
     draft.put(paused(account, &item), &Paused(item));
 }

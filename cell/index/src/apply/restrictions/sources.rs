@@ -1,6 +1,6 @@
 //! Blocks the buckets and topics that a queue's or topic's policy has shut out while they were not connected to it.
 
-use super::rows::ItemRow;
+use super::{recreated::DELETED, rows::ItemRow};
 use crate::{
     apply::{draft::Draft, identities},
     format::{self, Record},
@@ -11,7 +11,7 @@ use crate::{
     notification::Notifications,
     queue::{Destination, blocked, topic::Topic},
     restrictions::{
-        Item, ItemKind, Paused, Withdrawn,
+        Item, ItemKind, Paused, Withdrawn, predecessors,
         statements::{self, Document},
         withdrawals::Withdrawals,
     },
@@ -101,9 +101,14 @@ impl Source<'_> {
             decide(&document.into_text()).allowed
         };
         let source = if self.service == Notifier::S3 { blocked::bucket(self.name) } else { blocked::topic(self.name) };
-        let has_lost_grant = self.withdrawals.grants(&scope).any(allows)
+        // A destination that is created again accepts all sources, whatever the earlier one allowed.
+        let earlier = [format!("{DELETED}{scope}"), predecessors::scope(&scope)];
+        let is_own = |grant: &&String| {
+            earlier.iter().flat_map(|scope| self.withdrawals.grants(scope)).all(|other| other != *grant)
+        };
+        let has_lost_grant = self.withdrawals.grants(&scope).filter(is_own).any(allows)
             && !self.withdrawals.kept(&scope).any(|statement| allows(&statement))
-            && !self.withdrawals.is_lifted_anywhere(&source);
+            && !self.withdrawals.is_lifted(&format!("{scope} sources"), &source);
 
         let policy = attributes.iter().find(|(name, _)| name == "Policy").map_or("", |(_, text)| text);
         let is_unreadable = !policy.is_empty() && Policy::of_messaging(policy, service).is_err();
