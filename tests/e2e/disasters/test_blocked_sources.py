@@ -84,7 +84,8 @@ def test_topic_keeps_sending_to_a_queue_that_was_created_again_without_a_policy(
 
 def test_admitting_a_bucket_to_one_queue_does_not_admit_it_to_another(fleet, account):
     closed, other = (Queue(account, name) for name in ("closed", "other"))
-    closed.set_policy(allow, "s3")
+    for queue in (closed, other):
+        queue.set_policy(allow, "s3")
     account.bucket("data")
     rules = [{"QueueArn": queue.arn, "Events": [f"s3:Object{event}:*"]} for queue, event in [(closed, "Created"), (other, "Removed")]]
     account.s3.put_bucket_notification_configuration(Bucket="data", NotificationConfiguration={"QueueConfigurations": rules})

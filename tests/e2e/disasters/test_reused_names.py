@@ -6,7 +6,7 @@ from support.errors import DENIED, outcome
 from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
-from support.sessions import anonymous
+from support.sessions import anonymous, assume
 from support.unsent import fail_over_unnoticed, force_failback
 
 pytestmark = [pytest.mark.release, one_cell]
@@ -113,4 +113,42 @@ def test_tag_of_a_new_queue_does_not_open_the_messages_of_the_old_one(fleet, acc
 
     lose(fleet, account, change)
 
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED
+
+
+def test_revocations_apply_to_the_resources_that_only_the_old_cell_has_created_again(fleet, account):
+    iam, sqs = account.client("iam"), account.client("sqs")
+    user = create_user(account, "app", policy(allow(["sts:*", "sqs:*"])))
+    principal = {"AWS": f"arn:aws:iam::{account.id}:user/app"}
+    membership = {"GroupName": "dev", "UserName": "app"}
+    closed = {"Policy": policy(deny("sqs:ReceiveMessage", Principal=principal))}
+    url = sqs.create_queue(QueueName="jobs", Attributes=closed)["QueueUrl"]
+
+    def trust(who):
+        return policy({"Effect": "Allow", "Action": "sts:AssumeRole", "Principal": who})
+
+    def create():
+        iam.create_role(RoleName="job", AssumeRolePolicyDocument=trust(principal))
+        iam.create_group(GroupName="dev")
+        iam.add_user_to_group(**membership)
+
+    def create_again():
+        iam.remove_user_from_group(**membership)
+        iam.delete_group(GroupName="dev")
+        iam.delete_role(RoleName="job")
+        sqs.delete_queue(QueueUrl=url)
+        sqs.create_queue(QueueName="jobs")
+        create()
+
+    create()
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, create_again)
+    iam.remove_user_from_group(**membership)
+    iam.update_assume_role_policy(RoleName="job", PolicyDocument=trust({"Service": "s3.amazonaws.com"}))
+    sqs.send_message(QueueUrl=url, MessageBody="secret")
+
+    force_failback(fleet, account)
+
+    assert iam.list_groups_for_user(UserName="app")["Groups"] == []
+    assert outcome(assume, sts=user.client("sts"), arn=f"arn:aws:iam::{account.id}:role/job") == DENIED
     assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED

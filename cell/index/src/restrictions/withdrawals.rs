@@ -237,12 +237,9 @@ impl Withdrawals {
                 all.denials.entry(scope.clone()).or_default().push(what.clone());
             } else if let Subject::Remainder { scope, withdrawn, what } = subject
                 && let Some(withdrawal) = all.grants.get_mut(scope).and_then(|grants| grants.get_mut(withdrawn))
+                && !restrictions.is_outdated_remainder(subject)
             {
-                // The grant may have been given and withdrawn again since.
-                let grant = Subject::Grant { scope: scope.clone(), what: withdrawn.clone() };
-                if restrictions.get(subject) >= restrictions.get(&grant) {
-                    withdrawal.remainders.push(parse(what));
-                }
+                withdrawal.remainders.push(parse(what));
             }
         }
         for (subject, entry) in restrictions.entries() {

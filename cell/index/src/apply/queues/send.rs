@@ -64,11 +64,10 @@ pub(super) fn rescue(
     };
     // The rescue after another failover ignores received messages in the feed.
     let place = Place { queue: queue.id, visible: message.place.visible.max(now), is_received: false };
-    let is_recreated = queue.created > message.sent;
+    let sent = message.sent;
     enter(draft, account, queue, number, &Message { place, entered: now, ..message })?;
-    // The message was sent to an earlier queue, whose policy may have protected it.
-    if is_recreated && draft.cell_format >= V15 {
-        restrictions::inherit_denials(draft, account, Item::new(ItemKind::Queue, &queue.name))?;
+    if draft.cell_format >= V15 {
+        restrictions::inherit_denials(draft, account, Item::new(ItemKind::Queue, &queue.name), queue.created, sent)?;
     }
     Ok(Done::Ok)
 }

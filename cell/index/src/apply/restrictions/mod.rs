@@ -1,5 +1,6 @@
 //! Makes the rows of an account comply with its restrictions.
 
+mod namesakes;
 pub(super) mod objects;
 mod principals;
 pub(super) mod protections;
@@ -131,7 +132,9 @@ fn store(draft: &mut Draft<'_>, account: AccountId, before: &Restrictions, after
 fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Decision<()> {
     let own = restrictions::of(draft.view(), account)?;
     let mut other = other.clone();
-    for subject in withdrawals::of_conflicts(&own, &other.newer_than(&own)) {
+    let newer = other.newer_than(&own);
+    let of_namesakes = namesakes::translate(draft, account, &newer, &own.merge(&other))?;
+    for subject in withdrawals::of_conflicts(&own, &newer).into_iter().chain(of_namesakes) {
         other.impose(subject, draft.time());
         draft.put(keys::restrictions::unreported(account), &());
     }
@@ -198,8 +201,20 @@ fn has_missed_forgotten(own: &Restrictions, until: Timestamp) -> bool {
     until > own.latest() || may_have_gap && own.entries().all(|(_, entry)| entry.imposed != until)
 }
 
-/// Gives a bucket or a queue the denials that were added to an earlier one with its name.
-pub(super) fn inherit_denials(draft: &mut Draft<'_>, account: AccountId, item: Item) -> Result<(), StoreError> {
+/// If data from the time `written` may belong to another bucket or queue of the same name, gives the present one its denials.
+pub(super) fn inherit_denials(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    item: Item,
+    created: Timestamp,
+    written: Timestamp,
+) -> Result<(), StoreError> {
+    if created < written
+        && !restrictions::gaps_before(draft.view(), account, written)?.iter().any(|gap| gap.contains(&created))
+    {
+        return Ok(());
+    }
+
     let all = restrictions::of(draft.view(), account)?;
     let denials = texts::expand(&all, &all).filter(|subject, _| matches!(subject, Subject::Denial { .. }));
     let mut filter = Filter::new(&denials);

@@ -142,12 +142,8 @@ pub fn restrict_revived(
 /// Objects from the time `written` come back. If they belonged to an earlier bucket of this name, its policy may have
 /// protected them.
 pub fn inherit_from_earlier_bucket(draft: &mut Draft<'_>, name: &str, written: Timestamp) -> Result<(), StoreError> {
-    match draft.get(&keys::buckets::by_name(name))? {
-        Some(bucket) if bucket.created >= written => {
-            inherit_denials(draft, bucket.owner, Item::new(ItemKind::BucketAccess, name))
-        }
-        Some(_) | None => Ok(()),
-    }
+    let Some(bucket) = draft.get(&keys::buckets::by_name(name))? else { return Ok(()) };
+    inherit_denials(draft, bucket.owner, Item::new(ItemKind::BucketAccess, name), bucket.created, written)
 }
 
 /// Removes the public grants of a version that another cell has accepted although the bucket blocked them by then.

@@ -126,8 +126,8 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
         protect_bucket(draft, &changes, &name, &bucket)?;
 
         let created = bucket.created;
-        let of_successors = |setting| scopes_of_successors(new, &name, created, setting);
-        if of_successors(CUSTOMER_KEYS).any(|scope| latest(&changes, scope) == Some(false)) {
+        let of_namesakes = |setting| scopes_of_namesakes(new, &name, created, setting);
+        if of_namesakes(CUSTOMER_KEYS).any(|scope| latest(&changes, scope) == Some(false)) {
             buckets::change(
                 draft,
                 bucket.id,
@@ -136,7 +136,7 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
         }
 
         // Object lock cannot be switched off again, so the tenant decides whether this bucket gets it.
-        if of_successors(VERSIONING).chain(of_successors(OBJECT_LOCK)).next().is_some() {
+        if of_namesakes(VERSIONING).chain(of_namesakes(OBJECT_LOCK)).next().is_some() {
             buckets::change(draft, bucket.id, BucketChange::Versioning { enabled: true })?;
             objects::pause(draft, account, vec![Item::new(ItemKind::ObjectProtection, &name)])?;
         }
@@ -144,17 +144,17 @@ pub(super) fn restrict(draft: &mut Draft<'_>, account: AccountId, new: &Restrict
     Ok(())
 }
 
-/// The scopes of a setting in the buckets of this name that were created later.
-fn scopes_of_successors<'r>(
+/// The scopes of a setting in other buckets of this name, if it was changed after this one was created.
+fn scopes_of_namesakes<'r>(
     entries: &'r Restrictions,
     name: &'r str,
     created: Timestamp,
     setting: &'r str,
 ) -> impl Iterator<Item = &'r String> {
-    entries.imposed().filter_map(move |subject| {
+    entries.entries().filter_map(move |(subject, entry)| {
         let Subject::Denial { scope, .. } = subject else { return None };
-        let later: u64 = scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
-        (later > created.0).then_some(scope)
+        let other: u64 = scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
+        (other != created.0 && entry.imposed > created).then_some(scope)
     })
 }
 
@@ -164,7 +164,7 @@ pub fn has_blocked_customer_keys(draft: &Draft<'_>, name: &str, past: &Bucket, t
     let changes = current_changes(draft, past.owner, &since)?;
 
     let own = scope(name, past, CUSTOMER_KEYS);
-    Ok(scopes_of_successors(&since, name, past.created, CUSTOMER_KEYS)
+    Ok(scopes_of_namesakes(&since, name, past.created, CUSTOMER_KEYS)
         .chain([&own])
         .any(|scope| latest(&changes, scope) == Some(false)))
 }

@@ -1,7 +1,7 @@
 //! Derives restrictions from the rows that a command has changed, so that no call needs to record them itself.
 
 use super::{
-    awaits_review, protections,
+    awaits_review, namesakes, protections,
     recreated::{self, DELETED, OWN_SETTINGS},
     rewound,
     rows::{ItemRow, account_of},
@@ -235,6 +235,9 @@ fn changed_grants<'r>(
         is_creation &= old.is_none() && !matches!(item.kind, ItemKind::Alias | ItemKind::Logging);
         if old == new && (source != Source::Request || item.kind == ItemKind::AccessKey) {
             continue;
+        }
+        if lacks_changes {
+            changes.extend(namesakes::ids(draft, row)?.into_iter().map(|subject| (subject, true)));
         }
         has_queue |= item.kind == ItemKind::Queue;
         if is_resource_deleted(draft, row)? {
