@@ -2,7 +2,7 @@
 
 import pytest
 from support.disasters import lose
-from support.errors import DENIED, outcome
+from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
@@ -152,3 +152,28 @@ def test_revocations_apply_to_the_resources_that_only_the_old_cell_has_created_a
     assert iam.list_groups_for_user(UserName="app")["Groups"] == []
     assert outcome(assume, sts=user.client("sts"), arn=f"arn:aws:iam::{account.id}:role/job") == DENIED
     assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED
+
+
+def test_revocations_apply_to_identities_that_got_their_names_in_both_cells(fleet, account):
+    iam = account.client("iam")
+    membership = {"GroupName": "dev", "UserName": "app"}
+    users = []
+    account.bucket("data")
+    iam.create_group(GroupName="old")
+    fleet.standby(account)
+
+    def add_user():
+        users.append(create_user(account, "app", policy(allow("s3:*"))))
+        iam.add_user_to_group(**membership)
+
+    fail_over_unnoticed(fleet, account, lambda: (iam.update_group(GroupName="old", NewGroupName="dev"), add_user()))
+    iam.create_group(GroupName="dev")
+    add_user()
+    iam.remove_user_from_group(**membership)
+    denial = deny("s3:ListBucket", "arn:aws:s3:::data", Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"})
+    account.s3.put_bucket_policy(Bucket="data", Policy=policy(denial))
+
+    force_failback(fleet, account)
+
+    assert [outcome(users[0].s3.list_buckets), outcome(users[0].s3.list_objects_v2, Bucket="data")] == [OK, DENIED]
+    assert iam.list_groups_for_user(UserName="app")["Groups"] == []

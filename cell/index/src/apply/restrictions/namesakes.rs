@@ -1,6 +1,6 @@
-//! Extends the revocations of an identity to one that another cell has created under the same name.
+//! Extends the revocations of an identity to one that another cell has given the same name.
 //!
-//! Scopes contain ids, but the tenant's request named the identity, and came after both were created.
+//! Scopes contain ids, but the tenant's request named the identity, and came after both had got the name.
 
 use super::rows::ItemRow;
 use crate::{
@@ -8,32 +8,39 @@ use crate::{
     format,
     identity::{Identity, IdentityKind},
     keys::identities,
-    restrictions::{self, ItemKind},
+    restrictions::{
+        self, ItemKind,
+        attributes::{NAME, OF_PRINCIPAL},
+        texts,
+    },
 };
 use bulkhead_model::{
     AccountId,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::StoreError;
+use std::collections::BTreeMap;
 
-/// The beginnings of the scopes whose entries hold the id that goes with a name.
-const USER: &str = "id of user/";
-const GROUP: &str = "id of group/";
-const ROLE: &str = "id of role/";
+/// Precedes `KIND/NAME` in the scope of the entry that holds the id of an identity.
+const ID_OF: &str = "id of ";
+const KINDS: [(&str, ItemKind, IdentityKind); 3] = [
+    ("user", ItemKind::User, IdentityKind::User),
+    ("group", ItemKind::Group, IdentityKind::Group),
+    ("role", ItemKind::Role, IdentityKind::Role),
+];
 
 /// The entries with the ids of an identity that a request has changed, and of its groups.
 pub(super) fn ids(draft: &Draft<'_>, row: &ItemRow) -> Result<Vec<Subject>, StoreError> {
-    let kinds = [(ItemKind::User, USER), (ItemKind::Group, GROUP), (ItemKind::Role, ROLE)];
-    let Some((_, prefix)) = kinds.into_iter().find(|(kind, _)| *kind == row.item.kind) else { return Ok(Vec::new()) };
+    let Some((kind, ..)) = KINDS.into_iter().find(|(_, kind, _)| *kind == row.item.kind) else { return Ok(Vec::new()) };
     let Some(stored) = draft.stored(row.family, &row.key)? else { return Ok(Vec::new()) };
     let identity: Identity = format::decode(&stored)?;
 
     let subject =
-        |prefix, of: &Identity| Subject::Denial { scope: format!("{prefix}{}", of.name), what: of.id.clone() };
-    let mut subjects = vec![subject(prefix, &identity)];
+        |kind, of: &Identity| Subject::Denial { scope: format!("{ID_OF}{kind}/{}", of.name), what: of.id.clone() };
+    let mut subjects = vec![subject(kind, &identity)];
     for name in &identity.groups {
         let group = identities::identity(row.account, IdentityKind::Group, name).get(draft.view())?;
-        subjects.extend(group.map(|group| subject(GROUP, &group)));
+        subjects.extend(group.map(|group| subject("group", &group)));
     }
     Ok(subjects)
 }
@@ -46,33 +53,49 @@ pub(super) fn translate(
     all: &Restrictions,
 ) -> Result<Vec<Subject>, StoreError> {
     let gaps = restrictions::gaps(all);
-    let mut ids = Vec::new();
-    for (prefix, kind) in [(USER, IdentityKind::User), (GROUP, IdentityKind::Group), (ROLE, IdentityKind::Role)] {
-        for (subject, entry) in new.entries() {
-            if let Subject::Denial { scope, what: id } = subject
-                && let Some(name) = scope.strip_prefix(prefix)
-                && let Some(own) = draft.get(&identities::identity(account, kind, name))?.filter(|own| own.id != *id)
-                && gaps.iter().any(|gap| gap.contains(&own.created) && *gap.end() <= entry.imposed)
-            {
-                ids.push((id, own.id));
+    let new = texts::expand(new, all);
+
+    let mut ids = BTreeMap::new();
+    for (subject, entry) in new.entries() {
+        for (kind, name, id) in named_identities(subject, account) {
+            let Some(own) = draft.get(&identities::identity(account, kind, name))?.filter(|own| own.id != id) else {
+                continue;
+            };
+            let renaming =
+                Subject::Denial { scope: format!("{}{OF_PRINCIPAL}", own.id), what: format!("{NAME}{}", own.name) };
+            let named = all.get(&renaming).map_or(own.created, |renaming| renaming.imposed);
+            if gaps.iter().any(|gap| gap.contains(&named) && *gap.end() <= entry.imposed) {
+                ids.insert(id, own.id);
             }
         }
     }
 
-    let translate = |subject: &Subject| {
+    let replace_ids = |text: &mut String| ids.iter().for_each(|(other, own)| *text = text.replace(other, own));
+    let mut changes = Vec::new();
+    for subject in new.imposed().filter(|subject| !new.is_outdated_remainder(subject)) {
         let mut own = subject.clone();
-        if let Subject::Grant { scope, what }
-        | Subject::Denial { scope, what }
-        | Subject::Remainder { scope, what, .. } = &mut own
-        {
-            for (other_id, own_id) in &ids {
-                *scope = scope.replace(*other_id, own_id);
-                if what.starts_with("group id ") {
-                    *what = what.replace(*other_id, own_id);
-                }
-            }
+        if let Subject::Grant { scope, what } | Subject::Denial { scope, what } = &mut own {
+            [scope, what].into_iter().for_each(replace_ids);
+        } else if let Subject::Remainder { scope, withdrawn, what } = &mut own {
+            [scope, withdrawn, what].into_iter().for_each(replace_ids);
         }
-        (own != *subject).then_some(own)
-    };
-    Ok(new.imposed().filter(|subject| !new.is_outdated_remainder(subject)).filter_map(translate).collect())
+        changes.extend((own != *subject).then_some((own, true)));
+    }
+
+    texts::shorten(&mut changes);
+    Ok(changes.into_iter().map(|(subject, _)| subject).collect())
+}
+
+/// The kind, name and id of each identity that the subject names. In a statement, a principal's id follows its ARN.
+fn named_identities(subject: &Subject, account: AccountId) -> Vec<(IdentityKind, &str, &str)> {
+    let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return Vec::new() };
+    let prefix = format!("arn:aws:iam::{account}:");
+    let principals = what.split('"').filter_map(|text| text.strip_prefix(&prefix)?.split_once(' '));
+
+    let all = principals.chain(scope.strip_prefix(ID_OF).map(|resource| (resource, what.as_str())));
+    all.filter_map(|(resource, id)| {
+        let (.., kind) = KINDS.into_iter().find(|(kind, ..)| resource.starts_with(kind))?;
+        Some((kind, resource.rsplit_once('/')?.1, id))
+    })
+    .collect()
 }
