@@ -1,5 +1,7 @@
 """A queue's policy has shut out a bucket or topic that was not connected to it at the time."""
 
+import json
+
 import pytest
 from support.disasters import lose
 from support.fleet import one_cell, wait
@@ -101,3 +103,20 @@ def test_admitting_a_bucket_to_one_queue_does_not_admit_it_to_another(fleet, acc
 
     wait("the bucket", lambda: account.fill("data", 1))
     assert not closed.has_messages()
+
+
+def test_blocked_subscription_keeps_its_latest_dead_letter_queue(fleet, account):
+    sns = account.client("sns")
+    feed, first, second = queues = [Queue(account, name) for name in ("feed", "first", "second")]
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    arn = sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=feed.arn)["SubscriptionArn"]
+
+    def redrive(to):
+        value = json.dumps({"deadLetterTargetArn": to.arn})
+        sns.set_subscription_attributes(SubscriptionArn=arn, AttributeName="RedrivePolicy", AttributeValue=value)
+
+    redrive(first)
+    lose(fleet, account, lambda: (redrive(second), feed.set_policy(deny, "sns")))
+
+    sns.publish(TopicArn=topic, Message="news")
+    assert [queue.has_messages() for queue in queues] == [False, False, True]

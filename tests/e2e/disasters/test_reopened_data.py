@@ -180,3 +180,17 @@ def test_denial_that_was_repeated_after_its_lost_removal_survives_a_restore(flee
 
     account.assert_holds("data", {"k": BODY})
     assert get(user) == DENIED
+
+
+@pytest.mark.release
+@one_cell
+def test_removing_and_restoring_a_statement_does_not_cancel_its_unsent_narrowing(fleet, account, iam, user):
+    def grant(*actions):
+        [name] = iam.list_user_policies(UserName="app")["PolicyNames"]
+        for action in actions:
+            iam.put_user_policy(UserName="app", PolicyName=name, PolicyDocument=policy(allow(action)))
+
+    diverge(fleet, account, lambda: grant("s3:List*"), lambda: grant("s3:Get*", "*"))
+
+    assert get(user) == DENIED
+    assert user.s3.list_buckets()["Buckets"]

@@ -3,7 +3,7 @@
 //! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
 //! negated operator, none of them. A missing condition is `null`.
 
-use super::values::{adds_variable, all_values, includes_pattern, list};
+use super::values::{add_overlaps, adds_variable, all_values, includes_pattern, list};
 use serde_json::Value;
 use std::{cmp::Ordering, net::IpAddr};
 
@@ -43,6 +43,16 @@ pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
     Some(both)
 }
 
+/// An equivalent condition that also lists the parts of its patterns which overlap those of `other`.
+pub fn with_overlaps(condition: &Value, other: &Value) -> Value {
+    let mut extended = condition.clone();
+    for (operator, key, _) in tests(condition).filter(|(operator, ..)| has_patterns(operator) && !is_negated(operator))
+    {
+        add_overlaps(&mut extended[operator][key], &other[operator][key]);
+    }
+    extended
+}
+
 /// The parts of `condition` in which one test has only the values that `other` lacks.
 pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Value> {
     tests(condition).filter(|(operator, ..)| !is_negated(operator)).filter_map(move |(operator, key, own)| {
@@ -64,6 +74,10 @@ fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> 
     })
 }
 
+fn has_patterns(operator: &str) -> bool {
+    operator.contains("Like") || operator.contains("Arn")
+}
+
 fn is_negated(operator: &str) -> bool {
     operator.contains("Not")
 }
@@ -75,7 +89,7 @@ fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
 
     list(values).iter().map(text).any(|wide| {
         wide == narrow
-            || (operator.contains("Like") || operator.contains("Arn")) && includes_pattern(&wide, &narrow)
+            || has_patterns(operator) && includes_pattern(&wide, &narrow)
             || operator.contains("IpAddress") && includes_network(&wide, &narrow)
             || operator.contains("LessThan") && compare(&wide, &narrow) == Some(Ordering::Greater)
             || operator.contains("GreaterThan") && compare(&wide, &narrow) == Some(Ordering::Less)

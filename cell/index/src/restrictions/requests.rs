@@ -49,7 +49,8 @@ pub fn dead_letters_set(scope: String, subscriber: Option<&str>, kept: Option<&s
     let prefix = format!("dead letters {}", subscriber.map(|queue| format!("{queue} ")).unwrap_or_default());
     let what = format!("{ANY}{prefix}");
     let kept = kept.map(|queue| remainder(&scope, &what, &format!("{prefix}{queue}")));
-    kept.into_iter().chain([Subject::Grant { scope, what }]).collect()
+    let cleared = subscriber.filter(|_| kept.is_none()).map(|queue| value_set(&format!("{scope} {queue} redrive"), ""));
+    kept.into_iter().chain(cleared.unwrap_or_default()).chain([Subject::Grant { scope, what }]).collect()
 }
 
 /// Takes the ids of the user and the group.

@@ -14,11 +14,11 @@ use bulkhead_model::{
     Epoch, Timestamp,
     restrictions::{Restrictions, Subject},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The end of the scope of a role's trust policy.
 pub const TRUST: &str = " trust";
-/// The end of the scope of the hints that tell in which epochs a key was disabled or a denial was added.
+/// The end of the scope of the hints that tell in which epochs a restriction was imposed.
 const EPOCHS: &str = ":epochs";
 const LONG_SESSIONS: &str = "long sessions";
 
@@ -109,18 +109,36 @@ pub fn mark(record: &mut Restrictions, changes: &[(Subject, bool)], epoch: Epoch
 
 /// The restrictions that one cell has imposed, and another has imposed and lifted without knowing that.
 pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
-    let mut in_force = BTreeSet::new();
-    for subject in all.imposed() {
-        if let Subject::Hint { scope, .. } = subject {
-            in_force.insert(scope);
+    let mut in_force = BTreeMap::new();
+    for (subject, entry) in all.entries() {
+        if let (Subject::Hint { scope, .. }, false) = (subject, entry.is_lifted) {
+            in_force.insert(scope, entry.imposed);
         }
     }
 
-    let lifted = all.entries().filter(|(_, entry)| entry.is_lifted).map(|(subject, _)| subject);
-    lifted.filter(|subject| scope_of_epochs(subject).is_some_and(|scope| in_force.contains(&scope))).cloned().collect()
+    let mut subjects = Vec::new();
+    for (subject, _) in all.entries().filter(|(_, entry)| entry.is_lifted) {
+        if let Some(imposed) = scope_of_epochs(subject).and_then(|scope| in_force.get(&scope)) {
+            subjects.push(subject.clone());
+            subjects.extend(first_remainders(all, subject, *imposed));
+        }
+    }
+    subjects
 }
 
-/// `None` unless the subject is a disabled key, a `Deny` statement or a block, whose text is empty.
+/// The remainders of the first withdrawal of a grant since the given time.
+fn first_remainders(all: &Restrictions, grant: &Subject, since: Timestamp) -> Vec<Subject> {
+    let Subject::Grant { scope: own, what } = grant else { return Vec::new() };
+    let remainders = all.clone().filter(|subject, entry| {
+        entry.imposed >= since
+            && matches!(subject, Subject::Remainder { scope, withdrawn, .. } if scope == own && withdrawn == what)
+    });
+
+    let first = remainders.entries().map(|(_, entry)| entry.imposed).min();
+    remainders.filter(|_, entry| Some(entry.imposed) == first).imposed().cloned().collect()
+}
+
+/// `None` unless the subject is a disabled key, a withdrawn permission, a `Deny` statement or a block, whose text is empty.
 fn scope_of_epochs(subject: &Subject) -> Option<String> {
     let is_denial = |what: &str| what.is_empty() || what.starts_with('{') || what.starts_with(REFERENCE);
     match subject {
@@ -128,6 +146,9 @@ fn scope_of_epochs(subject: &Subject) -> Option<String> {
         Subject::DisabledKey(key) => Some(format!("{key}{EPOCHS} of key")),
         Subject::Denial { scope, what } if is_denial(what) && !scope.ends_with(LATEST_VALUE) => {
             (!is_key_deletion(subject)).then(|| digest(subject) + EPOCHS)
+        }
+        Subject::Grant { scope, .. } if Revocation::of(subject).is_some() && !scope.ends_with(OF_RESOURCE) => {
+            Some(format!("{}{EPOCHS} of grant", digest(subject)))
         }
         _ => None,
     }

@@ -4,7 +4,8 @@
 use super::{
     conditions,
     values::{
-        VARIABLE, adds_variable, all_values, common_values, includes_values, is_outside, items, list, other_values,
+        VARIABLE, add_overlaps, adds_variable, all_values, common_values, includes_values, is_outside, items, list,
+        other_values,
     },
 };
 use bulkhead_model::AccountId;
@@ -125,8 +126,16 @@ pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
 
 /// The statements that allow what both of these evidently allow.
 pub fn intersection(one: &Value, other: &Value) -> Vec<Value> {
+    let mut extended = one.clone();
+    if let Some(resources) = extended.get_mut("Resource").filter(|own| !includes_values(&other["Resource"], own)) {
+        add_overlaps(resources, &other["Resource"]);
+    }
+    if let Some(condition) = extended.get_mut(CONDITION).filter(|own| **own != other[CONDITION]) {
+        *condition = conditions::with_overlaps(condition, &other[CONDITION]);
+    }
+
     let through_account = |accounts: &Value, users: &Value| common_fields(accounts, &delegated(users, accounts)?);
-    [common_fields(one, other), through_account(one, other), through_account(other, one)]
+    [common_fields(&extended, other), through_account(one, other), through_account(other, one)]
         .into_iter()
         .flatten()
         .collect()

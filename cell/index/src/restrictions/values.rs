@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 
 pub const VARIABLE: &str = "${";
+const OVERLAPS_MAX: usize = 16;
 
 pub fn other_values(own: &Value, other: &Value) -> Option<Value> {
     if let Value::Object(principals) = own {
@@ -121,6 +122,34 @@ pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
         Some(&rest[start + part.len()..])
     });
     rest.is_some() && covers(first, &narrow[..first.len()]) && covers(last, &narrow[end..])
+}
+
+/// Adds the parts of the `own` patterns that overlap one of the `others`, such as `a*b` for `a*` and `*b`. The list matches
+/// the same values as before.
+pub fn add_overlaps(own: &mut Value, others: &Value) {
+    let wildcards = |values| list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
+    let pairs = wildcards(own).flat_map(|one| wildcards(others).map(move |other| (one, other)));
+    let added: Vec<_> = pairs.flat_map(|(one, other)| overlaps(one, other)).take(OVERLAPS_MAX).collect();
+    if !added.is_empty() {
+        *own = all_values(own, &added.into());
+    }
+}
+
+/// Patterns that both of these include, if neither includes the other. They may not cover all common values.
+fn overlaps(one: &str, other: &str) -> Vec<String> {
+    let separators = [':', '/'];
+    let segments = one.split_inclusive(separators).zip(other.split_inclusive(separators));
+    let mut found = vec![
+        segments.map(|(own, theirs)| if includes_pattern(own, theirs) { theirs } else { own }).collect::<String>(),
+    ];
+    for (first, second) in [(one, other), (other, one)] {
+        let parts = first.rsplit_once('*').zip(second.split_once('*'));
+        found.extend(parts.map(|((start, _), (_, end))| format!("{start}*{end}")));
+    }
+
+    let is_nested = includes_pattern(one, other) || includes_pattern(other, one);
+    found.retain(|part| !is_nested && includes_pattern(one, part) && includes_pattern(other, part));
+    found
 }
 
 /// Splits a pattern into its variables and characters.

@@ -388,6 +388,10 @@ mod tests {
         let equals = |values: &[&str]| when("StringEquals", values);
         assert_common_part(&equals(&["a", "b"]), &equals(&["b", "c"]), &equals(&["b"]));
 
+        let resource = |pattern| json!({ "Resource": pattern });
+        assert_common_part(&resource("a/b/*"), &resource("a/*.csv"), &resource("a/b/*.csv"));
+        assert_common_part(&when("ArnLike", "*:t"), &when("ArnLike", "r:*"), &when("ArnLike", ["r:t", "r:*:t"]));
+
         let both = json!({ "Condition": { "Bool": { "key": true }, "StringEquals": { "key": "a" } } });
         assert_common_part(&when("Bool", true), &equals(&["a"]), &both);
 

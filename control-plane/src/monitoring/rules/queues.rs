@@ -56,8 +56,8 @@ fn of_queue(QueueProblem { account, queue, fault }: &QueueProblem) -> Found {
         QueueFault::Dropped { total, last } if queue.is_empty() => (
             total,
             last,
-            "dropped because the destination does not exist",
-            "ask the tenant to recreate the queue or topic, or to remove its notification or subscription",
+            "dropped because the destination does not exist or denies the sender",
+            "ask the tenant to recreate the queue or topic, to allow the sender in its policy, or to remove its notification or subscription",
         ),
         QueueFault::Dropped { total, last } => (
             total,

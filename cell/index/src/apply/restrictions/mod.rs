@@ -139,9 +139,11 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
         draft.put(keys::restrictions::unreported(account), &());
     }
     let mut merged = own.merge(&other);
+    // A grant and its remainders must have the same time.
+    let later = draft.time().max(Timestamp(merged.latest().0 + 1));
     for subject in revocations::lifted_unknowingly(&merged) {
-        merged.impose(subject.clone(), draft.time());
-        other.impose(subject, merged.latest());
+        merged.impose(subject.clone(), later);
+        other.impose(subject, later);
         draft.put(keys::restrictions::unreported(account), &());
     }
     store(draft, account, &own, &merged);

@@ -319,6 +319,15 @@ impl Filter {
             .retain(|one| self.imposed.grants(scope).all(|grant| *grant != format!("subscription id {}", one.id)));
 
         for Subscription { queue, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
+            // Without its latest dead-letter queue, the subscription could drop messages.
+            let policy = attributes.iter().find(|(name, _)| name == REDRIVE_POLICY);
+            let present = dead_letter_queue.as_ref().zip(policy).map(|(to, (_, policy))| format!("{to} {policy}"));
+            let latest = self.latest(&format!("{scope} {queue} redrive"), present);
+            if let Some((to, policy)) = latest.as_ref().and_then(|latest| latest.split_once(' ')) {
+                *dead_letter_queue = Some(to.into());
+                tags::set(attributes, REDRIVE_POLICY, policy);
+            }
+
             if dead_letter_queue.take_if(|to| !self.is_current(scope, format!("dead letters {queue} {to}"))).is_some() {
                 attributes.retain(|(name, _)| name != REDRIVE_POLICY);
             }
