@@ -6,7 +6,7 @@ import pytest
 from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read
 from support.identities import create_user
-from support.policies import allow, policy
+from support.policies import allow, deny, policy
 from support.sessions import anonymous
 from support.unsent import fail_over_unnoticed, force_failback
 
@@ -94,3 +94,14 @@ def test_new_acl_and_private_copy_override_unsent_public_acls(fleet, account):
     force_failback(fleet, account)
 
     assert [read(anonymous(fleet), name, "k") for name in buckets] == [DENIED, DENIED]
+
+
+def test_restated_denial_of_a_queue_holds(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app", policy(allow()))
+    denial = policy(deny("sqs:ReceiveMessage", Principal="*"))
+    url = sqs.create_queue(QueueName="jobs", Attributes={"Policy": denial})["QueueUrl"]
+
+    override(fleet, account, lambda text: sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": text}), "", denial)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED

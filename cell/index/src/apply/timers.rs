@@ -2,7 +2,7 @@
 //!
 //! That state may have a lifecycle rule which its tenant has since removed, or a key deletion which the tenant has since cancelled.
 
-use super::{Decision, buckets, draft::Draft, identities, queues};
+use super::{Decision, buckets, draft::Draft, identities, queues, usage};
 use crate::{
     command::{BucketChange, Refusal},
     copy,
@@ -13,7 +13,7 @@ use crate::{
     named_key::KeyState,
     record::{BucketId, Object},
     restrictions::{Item, ItemKind, Paused},
-    unsent,
+    unsent, version::Versioning,
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeSet, time::Duration};
@@ -83,6 +83,9 @@ pub(super) fn pause_rules_of(draft: &mut Draft<'_>, bucket: BucketId) -> Decisio
 
 /// Accompanies a write of a rewind or a restore, which makes a version noncurrent.
 pub(super) fn pause_expiry_of_history(draft: &mut Draft<'_>, bucket: BucketId) -> Decision<()> {
+    if usage::bucket(draft, bucket)?.mode.versioning == Versioning::Never {
+        return Ok(());
+    }
     pause_selected_rules(draft, bucket, |rule| rule.noncurrent.is_some())
 }
 

@@ -6,7 +6,7 @@
 use super::{
     Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
-    grants,
+    grants, texts,
     statements::{self, ANY, Document},
     withdrawals::{ANY_STATEMENT, remainder},
 };
@@ -65,8 +65,15 @@ pub fn inline_policy_changed(identity: &Identity, name: &str, document: &str) ->
     policy_set(inline_scope(&identity.id, name), earlier.chain([document]))
 }
 
+pub fn queue_policy_set(scope: &str, document: &str) -> Vec<Subject> {
+    let denials = Document::parse(document).denials().into_iter();
+    let mut denials = Vec::from_iter(denials.map(|what| (Subject::Denial { scope: scope.into(), what }, true)));
+    texts::shorten(&mut denials);
+    denials.into_iter().map(|(denial, _)| denial).chain(policy_set(scope.into(), [document].into_iter())).collect()
+}
+
 /// Withdraws all statements of a scope except those in the documents.
-pub fn policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Subject> {
+fn policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Subject> {
     let all = documents.flat_map(|text| Document::parse(text).statements);
     let kept = all.filter(|one| !statements::is_denial(one));
     let kept = kept.map(|one| remainder(&scope, ANY_STATEMENT, &statements::canonical(&one)));

@@ -126,6 +126,12 @@ pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
     subjects
 }
 
+/// The `own` entries that have repeated an unsent revocation, of which only the hint is `new`.
+pub fn repetitions(own: &Restrictions, new: &Restrictions) -> Restrictions {
+    let hints = BTreeSet::from_iter(new.imposed().filter_map(|one| if let Subject::Hint { scope, .. } = one { Some(scope) } else { None }));
+    own.clone().filter(|subject, _| scope_of_epochs(subject).is_some_and(|scope| hints.contains(&scope)))
+}
+
 /// The remainders of the first withdrawal of a grant since the given time.
 fn first_remainders(all: &Restrictions, grant: &Subject, since: Timestamp) -> Vec<Subject> {
     let Subject::Grant { scope: own, what } = grant else { return Vec::new() };

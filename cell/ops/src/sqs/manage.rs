@@ -142,7 +142,7 @@ fn stated_attributes(queue: &Queue, change: &Change) -> Vec<Subject> {
             let policy = queue.attributes.iter().find(|(name, _)| name == "Policy").map(|(_, text)| text.as_str());
             let dead_letters = queue.dead_letters.as_ref().map(|to| to.queue.as_str());
             let stated = attributes.iter().flat_map(|(name, value)| match name.as_str() {
-                "Policy" => requests::policy_set(resource.clone(), policy.into_iter()),
+                "Policy" => requests::queue_policy_set(&resource, policy.unwrap_or_default()),
                 "RedrivePolicy" => requests::dead_letters_set(resource.clone(), None, dead_letters),
                 "MessageRetentionPeriod" => requests::value_set(&format!("{resource} retention"), value),
                 ALLOW_POLICY if !value.is_empty() => requests::value_set(&resource, value),

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 /// Precedes `KIND/NAME` in the scope of the entry that holds the id of an identity.
 const ID_OF: &str = "id of ";
+const ID_LENGTH: usize = 21;
 const KINDS: [(&str, ItemKind, IdentityKind); 3] = [
     ("user", ItemKind::User, IdentityKind::User),
     ("group", ItemKind::Group, IdentityKind::Group),
@@ -93,7 +94,9 @@ fn named_identities(subject: &Subject, account: AccountId) -> Vec<(IdentityKind,
     let principals = what.split('"').filter_map(|text| text.strip_prefix(&prefix)?.split_once(' '));
 
     let all = principals.chain(scope.strip_prefix(ID_OF).map(|resource| (resource, what.as_str())));
-    all.filter_map(|(resource, id)| {
+    // Tenants choose the other texts in a statement.
+    let is_id = |id: &str| id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    all.filter(|(_, id)| is_id(id)).filter_map(|(resource, id)| {
         let (.., kind) = KINDS.into_iter().find(|(kind, ..)| resource.starts_with(kind))?;
         Some((kind, resource.rsplit_once('/')?.1, id))
     })

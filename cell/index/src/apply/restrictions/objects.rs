@@ -85,7 +85,8 @@ pub fn track_overwrite(
     if has_same_contents && restrictions::may_have_unsent(draft.view(), state.owner)? {
         let has_acls =
             draft.get(&keys::buckets::access(bucket))?.is_some_and(|access| access.ownership != Ownership::Enforced);
-        track(draft, state, has_acls.then_some(ItemKind::ObjectAcls).into_iter().chain([ItemKind::ObjectTags]))?;
+        track(draft, state, has_acls.then_some(ItemKind::ObjectAcls))?;
+        track(draft, state, (!new.marks.tags.is_empty()).then_some(ItemKind::ObjectTags))?;
     }
 
     let kinds = differences(&old.marks, &new.marks).chain(has_new_key.then_some(ItemKind::ObjectProtection));

@@ -12,7 +12,7 @@ use crate::{
         restrictions::{entry, paused, unreported},
     },
     restrictions::{
-        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps, revocations::Revocation, undue,
+        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps, revocations::{self, Revocation}, texts, undue,
     },
 };
 use bulkhead_model::{
@@ -52,9 +52,8 @@ pub(super) fn revoke_undue(draft: &mut Draft<'_>, account: AccountId, new: &Rest
     if has_late_revocation(new) {
         hold_back_new_access(draft, account, since)?;
 
-        let first = first_marker(new, Revocation::Other);
-        let repetitions = own.clone().filter(|_, entry| first.is_some_and(|first| entry.imposed >= first));
-        principals::report_late(draft, account, &new.merge(&repetitions))?;
+        let late = new.merge(&revocations::repetitions(&own, new));
+        principals::report_late(draft, account, &texts::expand(&late, &own))?;
     }
     // The link of a role does not record which session of a user has assumed that role.
     if new.imposed().any(|subject| matches!(subject, Subject::Session(_) | Subject::Links(_))) {

@@ -224,7 +224,7 @@ fn changed_grants<'r>(
     let mut deleted = Filter::default();
     let mut changes = Vec::new();
     let mut is_creation = true;
-    let mut has_queue = false;
+    let mut may_be_unrelated = false;
     let mut is_whole_row = false;
     let lacks_changes = source == Source::Request && restrictions::lacks_changes(draft.view(), owner)?;
     for row in rows {
@@ -239,15 +239,10 @@ fn changed_grants<'r>(
         if lacks_changes {
             changes.extend(namesakes::ids(draft, row)?.into_iter().map(|subject| (subject, true)));
         }
-        has_queue |= item.kind == ItemKind::Queue;
+        // Requests for queues record what they restate themselves.
+        may_be_unrelated |= item.kind == ItemKind::Queue || old != new && matches!(item.kind, ItemKind::Role | ItemKind::KmsKey | ItemKind::Topic);
         if is_resource_deleted(draft, row)? {
-            if item.kind == ItemKind::BucketAccess && (old.is_some() || lacks_changes) {
-                let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
-                deleted.seen.insert(Subject::Grant { scope, what: OWN_SETTINGS.into() });
-            }
-            if item.kind != ItemKind::KmsKey {
-                deleted.apply(draft, *account, item, old)?;
-            }
+            list_deleted(draft, row, &mut deleted, lacks_changes)?;
             continue;
         }
         is_whole_row |= item.kind != ItemKind::BucketAccess && (old.is_none() || new.is_none());
@@ -268,8 +263,8 @@ fn changed_grants<'r>(
             changes.push((Subject::Grant { scope: format!("{DELETED}{scope}"), what }, true));
         }
     }
-    // The request may have restated anything in the row. Those for queues record what they state themselves.
-    let is_repeated = before.seen == after.seen && !has_queue;
+    // The request may have restated anything in the row.
+    let is_repeated = before.seen == after.seen && (!may_be_unrelated || before.documents != after.documents);
     if lacks_changes && (is_repeated || !before.seen.symmetric_difference(&after.seen).all(attributes::is_tag)) {
         assume_widest_access(&mut before, &after, is_repeated || is_whole_row);
     }
@@ -282,6 +277,20 @@ fn changed_grants<'r>(
         drop_initial_attributes(&mut changes);
     }
     Ok(changes)
+}
+
+/// Adds the grants in a row of a deleted bucket or queue to `deleted`.
+fn list_deleted(draft: &Draft<'_>, row: &ItemRow, deleted: &mut Filter, lacks_changes: bool) -> Result<(), StoreError> {
+    let ItemRow { account, item, family, key } = row;
+    let old = draft.stored(*family, key)?;
+    if item.kind == ItemKind::BucketAccess && (old.is_some() || lacks_changes) {
+        let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
+        deleted.seen.insert(Subject::Grant { scope, what: OWN_SETTINGS.into() });
+    }
+    if item.kind != ItemKind::KmsKey {
+        deleted.apply(draft, *account, item, old)?;
+    }
+    Ok(())
 }
 
 /// The first attributes of a resource withdraw nothing. A queue or policy may replace a deleted one, though.

@@ -70,6 +70,8 @@ pub struct Filter {
     group_names: BTreeMap<String, String>,
     /// The grants and denials of the rows so far.
     pub seen: BTreeSet<Subject>,
+    /// The texts of their policies, except inline ones.
+    pub documents: Vec<String>,
     /// Grants that include everything that their policies, ACLs and rules could allow, even if those are empty.
     pub widest: BTreeSet<Subject>,
 }
@@ -377,6 +379,7 @@ impl Filter {
     /// An empty text stands for a missing policy.
     fn policy(&mut self, scope: &str, text: &mut String) {
         self.widest.insert(Subject::Grant { scope: scope.into(), what: ANY_STATEMENT.into() });
+        self.documents.push(text.clone());
         let missing = self.missing_denials(scope, Document::parse(text).denials());
         self.statements(scope, text, &missing);
     }
