@@ -185,12 +185,6 @@ impl Restrictions {
         self.get(subject).map(|entry| !entry.is_lifted)
     }
 
-    /// Whether the subject is the remainder of a grant that has been given and withdrawn again since.
-    pub fn is_outdated_remainder(&self, subject: &Subject) -> bool {
-        let Subject::Remainder { scope, withdrawn, .. } = subject else { return false };
-        self.get(subject) < self.get(&Subject::Grant { scope: scope.clone(), what: withdrawn.clone() })
-    }
-
     pub fn is_expelled(&self, cell: &CellId, node: NodeId) -> bool {
         self.is_imposed(&Subject::ExpelledNode { cell: cell.clone(), node }) == Some(true)
     }

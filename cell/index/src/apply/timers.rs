@@ -13,7 +13,8 @@ use crate::{
     named_key::KeyState,
     record::{BucketId, Object},
     restrictions::{Item, ItemKind, Paused},
-    unsent, version::Versioning,
+    unsent,
+    version::Versioning,
 };
 use bulkhead_model::AccountId;
 use std::{collections::BTreeSet, time::Duration};

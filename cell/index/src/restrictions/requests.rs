@@ -6,8 +6,9 @@
 use super::{
     Item, ItemKind,
     attributes::{self, LATEST_VALUE, OF_RESOURCE, SESSION_DURATION},
-    grants, texts,
+    grants,
     statements::{self, ANY, Document},
+    texts,
     withdrawals::{ANY_STATEMENT, remainder},
 };
 use crate::{identity::Identity, queue::Queue};

@@ -8,7 +8,7 @@ use super::{
     grants::{digest, is_key_deletion},
     statements,
     texts::REFERENCE,
-    withdrawals::ANY_STATEMENT,
+    withdrawals::{ANY_STATEMENT, withdrawn_grant},
 };
 use bulkhead_model::{
     Epoch, Timestamp,
@@ -120,7 +120,7 @@ pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
     for (subject, _) in all.entries().filter(|(_, entry)| entry.is_lifted) {
         if let Some(imposed) = scope_of_epochs(subject).and_then(|scope| in_force.get(&scope)) {
             subjects.push(subject.clone());
-            subjects.extend(first_remainders(all, subject, *imposed));
+            subjects.extend(withdrawals_since(all, subject, *imposed));
         }
     }
     subjects
@@ -128,20 +128,20 @@ pub fn lifted_unknowingly(all: &Restrictions) -> Vec<Subject> {
 
 /// The `own` entries that have repeated an unsent revocation, of which only the hint is `new`.
 pub fn repetitions(own: &Restrictions, new: &Restrictions) -> Restrictions {
-    let hints = BTreeSet::from_iter(new.imposed().filter_map(|one| if let Subject::Hint { scope, .. } = one { Some(scope) } else { None }));
+    let hints = BTreeSet::from_iter(
+        new.imposed().filter_map(|one| if let Subject::Hint { scope, .. } = one { Some(scope) } else { None }),
+    );
     own.clone().filter(|subject, _| scope_of_epochs(subject).is_some_and(|scope| hints.contains(&scope)))
 }
 
-/// The remainders of the first withdrawal of a grant since the given time.
-fn first_remainders(all: &Restrictions, grant: &Subject, since: Timestamp) -> Vec<Subject> {
-    let Subject::Grant { scope: own, what } = grant else { return Vec::new() };
-    let remainders = all.clone().filter(|subject, entry| {
-        entry.imposed >= since
-            && matches!(subject, Subject::Remainder { scope, withdrawn, .. } if scope == own && withdrawn == what)
-    });
-
-    let first = remainders.entries().map(|(_, entry)| entry.imposed).min();
-    remainders.filter(|_, entry| Some(entry.imposed) == first).imposed().cloned().collect()
+/// The withdrawals of a statement from the given time on. If all of them were lifted, one has hidden the unsent one.
+fn withdrawals_since(all: &Restrictions, grant: &Subject, since: Timestamp) -> Vec<Subject> {
+    let found = all
+        .entries()
+        .filter(|(subject, entry)| entry.imposed >= since && withdrawn_grant(subject).as_ref() == Some(grant));
+    let (lifted, in_force): (Vec<_>, Vec<_>) = found.partition(|(_, entry)| entry.is_lifted);
+    let selected = if in_force.is_empty() { lifted } else { in_force };
+    selected.into_iter().map(|(subject, _)| subject.clone()).collect()
 }
 
 /// `None` unless the subject is a disabled key, a withdrawn permission, a `Deny` statement or a block, whose text is empty.

@@ -126,6 +126,14 @@ pub fn allows_part_of(statement: &Value, withdrawn: &Value) -> bool {
 
 /// The statements that allow what both of these evidently allow.
 pub fn intersection(one: &Value, other: &Value) -> Vec<Value> {
+    let through_account = |accounts: &Value, users: &Value| common_fields(accounts, &delegated(users, accounts)?);
+    [common_fields(one, other), through_account(one, other), through_account(other, one)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn common_fields(one: &Value, other: &Value) -> Option<Value> {
     let mut extended = one.clone();
     if let Some(resources) = extended.get_mut("Resource").filter(|own| !includes_values(&other["Resource"], own)) {
         add_overlaps(resources, &other["Resource"]);
@@ -134,16 +142,8 @@ pub fn intersection(one: &Value, other: &Value) -> Vec<Value> {
         *condition = conditions::with_overlaps(condition, &other[CONDITION]);
     }
 
-    let through_account = |accounts: &Value, users: &Value| common_fields(accounts, &delegated(users, accounts)?);
-    [common_fields(&extended, other), through_account(one, other), through_account(other, one)]
-        .into_iter()
-        .flatten()
-        .collect()
-}
-
-fn common_fields(one: &Value, other: &Value) -> Option<Value> {
     let mut common = Map::new();
-    for (own, other) in [(one, other), (other, one)] {
+    for (own, other) in [(&extended, other), (other, &extended)] {
         for (name, values) in own.as_object()? {
             if common.contains_key(name) {
                 continue;

@@ -133,8 +133,9 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     let own = restrictions::of(draft.view(), account)?;
     let mut other = other.clone();
     let newer = other.newer_than(&own);
-    let of_namesakes = namesakes::translate(draft, account, &newer, &own.merge(&other))?;
-    for subject in withdrawals::of_conflicts(&own, &newer).into_iter().chain(of_namesakes) {
+    let all = own.merge(&other);
+    let of_namesakes = namesakes::translate(draft, account, &newer, &all)?;
+    for subject in withdrawals::of_mutual_removals(&all, &newer).into_iter().chain(of_namesakes) {
         other.impose(subject, draft.time());
         draft.put(keys::restrictions::unreported(account), &());
     }

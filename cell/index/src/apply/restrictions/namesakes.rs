@@ -11,7 +11,7 @@ use crate::{
     restrictions::{
         self, ItemKind,
         attributes::{NAME, OF_PRINCIPAL},
-        texts,
+        texts, withdrawals,
     },
 };
 use bulkhead_model::{
@@ -73,7 +73,7 @@ pub(super) fn translate(
 
     let replace_ids = |text: &mut String| ids.iter().for_each(|(other, own)| *text = text.replace(other, own));
     let mut changes = Vec::new();
-    for subject in new.imposed().filter(|subject| !new.is_outdated_remainder(subject)) {
+    for subject in new.imposed().filter(|subject| !withdrawals::is_outdated(&new, subject)) {
         let mut own = subject.clone();
         if let Subject::Grant { scope, what } | Subject::Denial { scope, what } = &mut own {
             [scope, what].into_iter().for_each(replace_ids);
@@ -95,10 +95,12 @@ fn named_identities(subject: &Subject, account: AccountId) -> Vec<(IdentityKind,
 
     let all = principals.chain(scope.strip_prefix(ID_OF).map(|resource| (resource, what.as_str())));
     // Tenants choose the other texts in a statement.
-    let is_id = |id: &str| id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
-    all.filter(|(_, id)| is_id(id)).filter_map(|(resource, id)| {
-        let (.., kind) = KINDS.into_iter().find(|(kind, ..)| resource.starts_with(kind))?;
-        Some((kind, resource.rsplit_once('/')?.1, id))
-    })
-    .collect()
+    let is_id =
+        |id: &str| id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    all.filter(|(_, id)| is_id(id))
+        .filter_map(|(resource, id)| {
+            let (.., kind) = KINDS.into_iter().find(|(kind, ..)| resource.starts_with(kind))?;
+            Some((kind, resource.rsplit_once('/')?.1, id))
+        })
+        .collect()
 }

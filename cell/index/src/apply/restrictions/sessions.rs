@@ -12,7 +12,9 @@ use crate::{
         restrictions::{entry, paused, unreported},
     },
     restrictions::{
-        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps, revocations::{self, Revocation}, texts, undue,
+        self, CHAINED_SESSIONS, Item, ItemKind, Paused, WEB_SESSIONS, attributes, gaps,
+        revocations::{self, Revocation},
+        texts, undue,
     },
 };
 use bulkhead_model::{

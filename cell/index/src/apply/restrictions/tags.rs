@@ -113,7 +113,7 @@ pub(super) fn newly_tested_tags(
     for (subject, is_imposed) in changes {
         if let (Subject::Denial { what, .. } | Subject::Remainder { what, .. }, true)
         | (Subject::Grant { what, .. }, false) = (subject, is_imposed)
-            && what.starts_with('{')
+            && what.starts_with(['{', '['])
         {
             statements += &what.to_ascii_lowercase();
         }

@@ -240,7 +240,8 @@ fn changed_grants<'r>(
             changes.extend(namesakes::ids(draft, row)?.into_iter().map(|subject| (subject, true)));
         }
         // Requests for queues record what they restate themselves.
-        may_be_unrelated |= item.kind == ItemKind::Queue || old != new && matches!(item.kind, ItemKind::Role | ItemKind::KmsKey | ItemKind::Topic);
+        may_be_unrelated |= item.kind == ItemKind::Queue
+            || old != new && matches!(item.kind, ItemKind::Role | ItemKind::KmsKey | ItemKind::Topic);
         if is_resource_deleted(draft, row)? {
             list_deleted(draft, row, &mut deleted, lacks_changes)?;
             continue;

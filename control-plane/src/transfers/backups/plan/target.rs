@@ -154,7 +154,7 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
     let stored = archive.restrictions(account, true).await?;
     let was_lifted = |subject: &&Subject| match subject {
         // A remainder counts only if it is as recent as its withdrawal.
-        Subject::Remainder { scope, withdrawn, .. } => {
+        Subject::Remainder { scope, withdrawn, .. } if lifted.get(subject).is_none() => {
             let grant = Subject::Grant { scope: scope.clone(), what: withdrawn.clone() };
             lifted.get(&grant).is_some() && stored.get(subject) >= stored.get(&grant)
         }
