@@ -177,3 +177,18 @@ def test_revocations_apply_to_identities_that_got_their_names_in_both_cells(flee
 
     assert [outcome(users[0].s3.list_buckets), outcome(users[0].s3.list_objects_v2, Bucket="data")] == [OK, DENIED]
     assert iam.list_groups_for_user(UserName="app")["Groups"] == []
+
+
+def test_queue_keeps_the_grant_that_all_of_its_successors_had(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app")
+
+    def create(action):
+        grant = allow(action, Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"})
+        return sqs.create_queue(QueueName="jobs", Attributes={"Policy": policy(grant)})["QueueUrl"]
+
+    url = create("sqs:ReceiveMessage")
+
+    lose(fleet, account, lambda: [(sqs.delete_queue(QueueUrl=url), create(action)) for action in ("sqs:ReceiveMessage", "sqs:*")])
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == OK

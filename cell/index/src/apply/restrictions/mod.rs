@@ -134,8 +134,10 @@ fn merge(draft: &mut Draft<'_>, account: AccountId, other: &Restrictions) -> Dec
     let mut other = other.clone();
     let newer = other.newer_than(&own);
     let all = own.merge(&other);
-    let of_namesakes = namesakes::translate(draft, account, &newer, &all)?;
-    for subject in withdrawals::of_mutual_removals(&all, &newer).into_iter().chain(of_namesakes) {
+    let mut implied = withdrawals::of_mutual_removals(&all, &newer);
+    implied.extend(withdrawals::of_repeated_removals(&revocations::repetitions(&own, &newer), &newer));
+    implied.extend(namesakes::translate(draft, account, &newer, &all)?);
+    for subject in implied {
         other.impose(subject, draft.time());
         draft.put(keys::restrictions::unreported(account), &());
     }

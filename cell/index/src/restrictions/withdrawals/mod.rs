@@ -2,7 +2,8 @@
 //!
 //! The withdrawal of a statement is one `Remainder` entry, which lists the overlapping statements that the scope has
 //! kept. If two cells narrow a statement differently, there are two entries, and both apply. The withdrawal of all grants
-//! of a kind has one entry for each exception instead, and only its latest instance applies.
+//! of a kind has one entry for each exception instead, and only its latest instance applies. A statement that was
+//! removed entirely can get such exceptions later.
 
 use super::{
     attributes::OF_RESOURCE,
@@ -17,8 +18,8 @@ use bulkhead_model::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How many statements can replace one that was removed earlier.
-const REPLACEMENTS_MAX: usize = 16;
+/// How many statements of one request can replace a statement that was removed earlier.
+const REPLACEMENTS_MAX: usize = 4;
 /// How often the statements of one policy are split. Parts that need more are left out.
 const SPLITS_MAX: usize = 1024;
 
@@ -85,12 +86,6 @@ pub fn between(before: &BTreeSet<Subject>, after: &BTreeSet<Subject>) -> Vec<(Su
 /// Imposes (true) or lifts the subjects. A new statement becomes a remainder of those that were removed entirely,
 /// because deleting a policy and setting another is a way to edit it.
 pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Timestamp) {
-    // Granting or withdrawing a statement again replaces its known withdrawals.
-    let changed = BTreeSet::from_iter(changes.iter().map(|(subject, _)| subject));
-    let outdated =
-        record.imposed().filter(|subject| withdrawn_grant(subject).is_some_and(|grant| changed.contains(&grant)));
-    Vec::from_iter(outdated.cloned()).into_iter().for_each(|subject| record.lift(subject));
-
     let mut added = BTreeMap::<_, Vec<_>>::new();
     for (subject, is_imposed) in changes {
         record.set(subject.clone(), *is_imposed, now);
@@ -104,44 +99,55 @@ pub fn record(record: &mut Restrictions, changes: &[(Subject, bool)], now: Times
         }
     }
 
-    let mut replaced = Vec::new();
-    for subject in record.imposed().filter(|subject| !changed.contains(subject)) {
+    // Granting or withdrawing a statement again replaces its known withdrawals.
+    let changed = BTreeMap::from_iter(changes.iter().map(|(subject, is_imposed)| (subject, *is_imposed)));
+    let replaced = record.imposed().filter(|subject| {
+        let is_withdrawn = withdrawn_grant(subject).and_then(|grant| changed.get(&grant).copied());
+        is_withdrawn.is_some_and(|is_withdrawn| !is_withdrawn || !changed.contains_key(subject))
+    });
+    Vec::from_iter(replaced.cloned()).into_iter().for_each(|subject| record.lift(subject));
+
+    let mut exceptions = Vec::new();
+    for subject in record.imposed() {
         if let Subject::Remainder { scope, withdrawn, what } = subject
-            && let Some(added) = added.get(scope)
-            && let Value::Array(kept) = parse(what)
-            && can_be_replaced(record, scope, withdrawn, &kept)
+            && let Some(added) = added.get(scope).filter(|_| what == NOTHING)
         {
             let grant = parse(withdrawn);
-            let parts = added.iter().map(|(_, other)| other).filter(|other| !intersection(&grant, other).is_empty());
-            replaced.push((subject.clone(), withdrawal(scope, withdrawn, parts.chain(&kept).map(canonical))));
+            let parts =
+                added.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
+            let parts = parts.filter(|_| is_latest_removal(record, scope, withdrawn));
+            exceptions.extend(parts.map(|(what, _)| remainder(scope, withdrawn, what)));
         }
-    }
-    for (old, new) in replaced.into_iter().filter(|(old, new)| old != new) {
-        record.lift(old);
-        record.impose(new, now);
     }
 
     // A grant that is not a statement is exempt from earlier withdrawals of all grants of its kind.
-    let mut exemptions = Vec::new();
     for subject in record.imposed() {
         if let Subject::Grant { scope, what: wildcard } = subject
             && let Some(added) = added.get(scope).filter(|_| wildcard.starts_with(ANY) && !scope.ends_with(OF_RESOURCE))
         {
             let covered = added.iter().filter(|(_, grant)| includes(&parse(wildcard), grant));
-            exemptions.extend(covered.map(|(what, _)| remainder(scope, wildcard, what)));
+            exceptions.extend(covered.map(|(what, _)| remainder(scope, wildcard, what)));
         }
     }
-    exemptions.into_iter().for_each(|part| record.impose(part, now));
+    exceptions.into_iter().for_each(|part| record.impose(part, now));
 }
 
-/// Whether a statement was removed entirely, and none of its replacements was. Otherwise the record would grow quadratically.
-fn can_be_replaced(record: &Restrictions, scope: &str, statement: &str, replacements: &[Value]) -> bool {
-    let is_withdrawn =
-        |part| record.is_imposed(&Subject::Grant { scope: scope.into(), what: canonical(part) }) == Some(true);
-    record.get(&withdrawal(scope, statement, [])).is_some()
-        && replacements.len() < REPLACEMENTS_MAX
-        && !replacements.iter().any(is_withdrawn)
+/// Whether none of a statement's replacements is withdrawn. Otherwise the record would grow quadratically.
+fn is_latest_removal(record: &Restrictions, scope: &str, statement: &str) -> bool {
+    replacements(record, scope, statement)
+        .all(|what| record.is_imposed(&Subject::Grant { scope: scope.into(), what }) != Some(true))
 }
+
+/// The exceptions to the removal of a statement.
+fn replacements(record: &Restrictions, of: &str, statement: &str) -> impl Iterator<Item = String> {
+    record.imposed().filter_map(move |subject| {
+        let Subject::Remainder { scope, withdrawn, what } = subject else { return None };
+        (scope == of && withdrawn == statement && what.starts_with('{')).then(|| what.clone())
+    })
+}
+
+/// The kept statements of one that was removed entirely.
+const NOTHING: &str = "[]";
 
 /// A grant that includes every `Allow` statement. Withdrawing it leaves only the statements that a scope has afterwards.
 pub const ANY_STATEMENT: &str = r#"{"Effect":"Allow"}"#;
@@ -190,7 +196,23 @@ pub fn of_mutual_removals(all: &Restrictions, new: &Restrictions) -> BTreeSet<Su
     subjects
 }
 
+/// If two cells have each removed a statement, the later entry hides the other. Returns withdrawals that keep only the
+/// replacements in `new`, for the `repeated` removals that have any.
+pub fn of_repeated_removals(repeated: &Restrictions, new: &Restrictions) -> Vec<Subject> {
+    let mut subjects = Vec::new();
+    for subject in repeated.imposed() {
+        if let Subject::Grant { scope, what } = subject
+            && replacements(new, scope, what).next().is_some()
+        {
+            subjects.push(withdrawal(scope, what, replacements(new, scope, what)));
+        }
+    }
+    subjects
+}
+
 struct Withdrawal {
+    /// Whether later entries can add remainders.
+    takes_exceptions: bool,
     text: String,
     grant: Value,
     remainders: Vec<Value>,
@@ -230,22 +252,27 @@ impl Withdrawals {
         }
 
         let statements = BTreeSet::from_iter(restrictions.imposed().filter_map(withdrawn_grant));
-        let new = |text: &String, remainders| Withdrawal { text: text.clone(), grant: parse(text), remainders };
+        let new = |text: &String, remainders, takes_exceptions| Withdrawal {
+            takes_exceptions,
+            text: text.clone(),
+            grant: parse(text),
+            remainders,
+        };
 
         // Grants sort before their remainders.
         for subject in restrictions.imposed().filter(|one| !statements.contains(one) && !is_outdated(restrictions, one))
         {
             if let Subject::Grant { scope, what } = subject {
-                all.grants.entry(scope.clone()).or_default().push(new(what, Vec::new()));
+                all.grants.entry(scope.clone()).or_default().push(new(what, Vec::new(), true));
             } else if let Subject::Denial { scope, what } = subject {
                 all.denials.entry(scope.clone()).or_default().push(what.clone());
             } else if let Subject::Remainder { scope, withdrawn, what } = subject {
                 let known = all.grants.entry(scope.clone()).or_default();
-                match (parse(what), known.iter_mut().find(|one| one.text == *withdrawn)) {
+                match (parse(what), known.iter_mut().find(|one| one.takes_exceptions && one.text == *withdrawn)) {
                     (Value::Array(mut kept), _) => {
                         let imposed = restrictions.get(subject).map(|entry| entry.imposed);
                         kept.extend(restored.get(&(scope, imposed)).into_iter().flatten().cloned());
-                        known.push(new(withdrawn, kept));
+                        known.push(new(withdrawn, kept, what == NOTHING));
                     }
                     (exception, Some(withdrawal)) => withdrawal.remainders.push(exception),
                     (_, None) => {}
