@@ -19,9 +19,11 @@ mod resource;
 mod web_identity;
 
 pub use action::{Target, action, action_names};
+pub use condition::date;
 pub use decide::{Decision, Place, Policies, Reason, Request, decide, decide_for_key, may_assume};
 pub use ids::{with_arns, with_ids};
 pub use key::{Key, Kind, NoValues, TagOf, ValueList, Values};
+pub use operator::{Operator, Order, Quantifier, Test};
 pub use policy::{Effect, InvalidPolicy, Policy};
 pub use principal::{Caller, Identity, LOG_DELIVERY, Notifier, REPLICATION};
 pub use web_identity::WebIdentity;

@@ -4,12 +4,20 @@
 //! negated operator, none of them. A missing condition is `null`.
 
 use super::values::{add_overlaps, adds_variable, all_values, includes_pattern, list};
+use bulkhead_policy::{Operator, Order, Quantifier, Test, date};
 use serde_json::Value;
-use std::{cmp::Ordering, net::IpAddr};
+use std::net::IpAddr;
+
+/// The operator that tests whether the request lacks a key.
+const NULL: &str = "Null";
 
 /// Whether every request that meets `narrow` evidently meets `wide`.
 pub fn includes(wide: &Value, narrow: &Value) -> bool {
     tests(wide).all(|(operator, key, own)| {
+        if passes_without_key(operator) && narrow[NULL][key] == "true" {
+            return true;
+        }
+
         let Some(other) = narrow[operator].get(key) else { return false };
         if is_negated(operator) && adds_variable(own, other) {
             return false;
@@ -23,6 +31,7 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
 /// A condition that is met only if both of these are.
 pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
     let mut both = one.clone();
+    let mut absent = Vec::new();
     for (operator, key, theirs) in tests(other) {
         // A policy must not have one key in two spellings.
         if tests(one).any(|(same, own, _)| same == operator && own != key && own.eq_ignore_ascii_case(key)) {
@@ -35,10 +44,22 @@ pub fn intersection(one: &Value, other: &Value) -> Option<Value> {
                 let shared = |values, others| {
                     list(values).iter().filter(|one| is_among(operator, one, others)).cloned().collect()
                 };
-                Some(all_values(&shared(own, theirs), &shared(theirs, own)))
-                    .filter(|common| !list(common).is_empty())?
+                all_values(&shared(own, theirs), &shared(theirs, own))
             }
         };
+        if list(&both[operator][key]).is_empty() {
+            absent.push(passes_without_key(operator).then_some((operator, key))?);
+        }
+    }
+
+    // Tests without a common value both pass only if the request lacks the key.
+    for (operator, key) in absent {
+        if both[NULL].get(key).is_some_and(|value| value != "true") {
+            return None;
+        }
+        both[operator].as_object_mut()?.remove(key);
+        both.as_object_mut()?.retain(|_, keys| keys.as_object().is_some_and(|keys| !keys.is_empty()));
+        both[NULL][key] = "true".into();
     }
     Some(both)
 }
@@ -75,33 +96,42 @@ fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> 
 }
 
 fn has_patterns(operator: &str) -> bool {
-    operator.contains("Like") || operator.contains("Arn")
+    Operator::parse(operator).is_some_and(|operator| matches!(operator.test, Test::Like | Test::Arn))
 }
 
 fn is_negated(operator: &str) -> bool {
-    operator.contains("Not")
+    Operator::parse(operator).is_some_and(|operator| operator.negated)
+}
+
+/// Whether the operator has a prefix or suffix that lets a request without the key pass.
+fn passes_without_key(operator: &str) -> bool {
+    Operator::parse(operator).is_some_and(|operator| operator.if_exists || operator.quantifier == Some(Quantifier::All))
 }
 
 /// Whether one of `values` matches every request that `value` matches.
 fn is_among(operator: &str, value: &Value, values: &Value) -> bool {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let narrow = text(value);
+    let test = Operator::parse(operator).map_or(Test::Equals, |operator| operator.test);
 
-    list(values).iter().map(text).any(|wide| {
-        wide == narrow
-            || has_patterns(operator) && includes_pattern(&wide, &narrow)
-            || operator.contains("IpAddress") && includes_network(&wide, &narrow)
-            || operator.contains("LessThan") && compare(&wide, &narrow) == Some(Ordering::Greater)
-            || operator.contains("GreaterThan") && compare(&wide, &narrow) == Some(Ordering::Less)
-    })
+    list(values).iter().map(text).any(|wide| wide == narrow || includes_value(test, &wide, &narrow))
 }
 
-/// Compares two integers, or two times in UTC that have the same precision.
-fn compare(one: &str, other: &str) -> Option<Ordering> {
-    if one.len() == other.len() && one.ends_with('Z') && other.ends_with('Z') {
-        return Some(one.cmp(other));
+fn includes_value(test: Test, wide: &str, narrow: &str) -> bool {
+    let number = |text: &str| text.parse::<f64>().ok();
+    match test {
+        Test::Equals => false,
+        Test::EqualsIgnoreCase | Test::Bool | Test::Null => wide.to_lowercase() == narrow.to_lowercase(),
+        Test::Like | Test::Arn => includes_pattern(wide, narrow),
+        Test::Address => includes_network(wide, narrow),
+        Test::Number(order) => includes_bound(order, number(wide), number(narrow)),
+        Test::Date(order) => includes_bound(order, date(wide), date(narrow)),
     }
-    Some(one.parse::<i64>().ok()?.cmp(&other.parse().ok()?))
+}
+
+fn includes_bound<T: PartialOrd>(order: Order, wide: Option<T>, narrow: Option<T>) -> bool {
+    let ordering = narrow.zip(wide).and_then(|(narrow, wide)| narrow.partial_cmp(&wide));
+    ordering.is_some_and(|ordering| ordering.is_eq() || order.holds(ordering))
 }
 
 fn includes_network(wide: &str, narrow: &str) -> bool {

@@ -60,6 +60,11 @@ fn statement_that_was_narrowed_or_widened_comes_back_narrow() {
         (when("StringLike", "repo:*:main"), when("StringLike", "repo:app:main")),
         (when("NumericLessThan", 100), when("NumericLessThan", "20")),
         (when("DateGreaterThan", "2026-01-01T00:00:00Z"), when("DateGreaterThan", "2027-01-01T00:00:00Z")),
+        (when("DateLessThan", "2027-01-01"), when("DateLessThan", "2027-01-01T01:00:00+02:00")),
+        (when("DateLessThan", "2027-01-01T00:00:00.5Z"), when("DateLessThan", 1_700_000_000)),
+        (when("NumericGreaterThanEquals", 1.2), when("NumericGreaterThanEquals", "1.3")),
+        (when("stringnotequals", "a"), when("stringnotequals", ["a", "b"])),
+        (when("StringEqualsIgnoreCase", ["A", "b"]), when("StringEqualsIgnoreCase", "a")),
         (json!({ "Action": "SQS:*" }), json!({ "Action": "sqs:SendMessage" })),
         (json!({ "Principal": { "AWS": ["1", "2"] } }), json!({ "Principal": { "AWS": "arn:aws:iam::1:root" } })),
         (json!({ "Action": "*" }), json!({ "NotAction": "iam:*" })),
@@ -79,6 +84,10 @@ fn statement_that_was_narrowed_or_widened_comes_back_narrow() {
 fn statement_that_was_replaced_comes_back_with_the_common_part() {
     let equals = |values: &[&str]| when("StringEquals", values);
     assert_common_part(&equals(&["a", "b"]), &equals(&["b", "c"]), &equals(&["b"]));
+
+    for operator in ["StringEqualsIfExists", "ForAllValues:StringEquals"] {
+        assert_common_part(&when(operator, "a"), &when(operator, "b"), &when("Null", "true"));
+    }
 
     let resource = |pattern| json!({ "Resource": pattern });
     assert_common_part(&resource("a/b/*"), &resource("a/*.csv"), &resource("a/b/*.csv"));
