@@ -12,9 +12,10 @@ use super::{
 };
 use bulkhead_cell_index::{
     command::{Command, Condition, Done, Refusal},
+    format::V15,
     history::Found,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
-    restrictions::{RestrictCommand, must_record_copy},
+    restrictions::{RestrictCommand, may_have_unsent, must_record_copy},
     version::{Marks, Tags, VersionId, VersionName, Versioning},
     view::IndexView,
 };
@@ -134,6 +135,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     if tags.is_none() {
         record_copy(cell, caller, &view, &source, &target).await?;
+    } else if to_itself {
+        record_retagging(cell, caller, &view, &target).await?;
     }
     let marks = Marks { tags: tags.unwrap_or_else(|| object.marks.tags.clone()), ..lock };
     target.check_marks(cell, caller, &marks).await?;
@@ -157,6 +160,21 @@ pub(super) async fn record_copy(
     let destination = target.resource().bucket;
     if source.bucket != destination && must_record_copy(view.reader(), owner, &source.bucket, destination)? {
         let command = RestrictCommand::RecordCopy { source: source.bucket.clone(), destination: destination.into() };
+        cell.execute(caller, caller.nth_request(1), Command::Restrict(owner, command), caller.deadline).await?;
+    }
+    Ok(())
+}
+
+/// A copy onto itself that replaces the tags overrides an unsent change of them, even if it changes nothing here.
+async fn record_retagging(
+    cell: &NodeContext,
+    caller: &Caller,
+    view: &IndexView,
+    target: &bucket::Target,
+) -> Result<(), OpError> {
+    let owner = target.bucket.owner;
+    if cell.index.replica().version() >= V15 && may_have_unsent(view.reader(), owner)? {
+        let command = RestrictCommand::RecordRetagging { bucket: target.resource().bucket.into() };
         cell.execute(caller, caller.nth_request(1), Command::Restrict(owner, command), caller.deadline).await?;
     }
     Ok(())

@@ -104,3 +104,21 @@ def test_denial_that_moved_to_a_new_policy_holds_after_a_rewind(fleet, account, 
 
     lose(fleet, account, replace, "rewind")
     assert get(user) == DENIED
+
+
+@pytest.mark.release
+@one_cell
+def test_user_cannot_remove_the_denial_of_its_lost_group(fleet, account, iam, user):
+    denials = {"UserName": "app", "PolicyName": "BulkheadRestrictions"}
+
+    def quarantine():
+        iam.create_group(GroupName="quarantine")
+        iam.put_group_policy(GroupName="quarantine", PolicyName="own", PolicyDocument=policy(deny("s3:*")))
+        iam.add_user_to_group(GroupName="quarantine", UserName="app")
+
+    lose(fleet, account, quarantine, "rewind")
+
+    assert outcome(user.client("iam").delete_user_policy, **denials) == DENIED
+    assert outcome(user.client("iam").put_user_policy, **denials, PolicyDocument=policy(allow())) == DENIED
+    iam.delete_user_policy(**denials)
+    wait("the access", user.s3.list_buckets)

@@ -7,7 +7,7 @@ from support.errors import DENIED, OK, outcome
 from support.fleet import one_cell, read
 from support.identities import create_user
 from support.policies import allow, deny, policy
-from support.sessions import anonymous
+from support.sessions import anonymous, assume
 from support.unsent import fail_over_unnoticed, force_failback
 
 pytestmark = [pytest.mark.release, one_cell]
@@ -105,3 +105,33 @@ def test_restated_denial_of_a_queue_holds(fleet, account):
     override(fleet, account, lambda text: sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": text}), "", denial)
 
     assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED
+
+
+def test_new_role_overrides_an_unsent_one_with_its_name(fleet, account):
+    iam = account.client("iam")
+    users = [create_user(account, name, policy(allow("sts:*"))) for name in ("app", "other")]
+    arn = f"arn:aws:iam::{account.id}:role/job"
+
+    def create(is_wide):
+        principal = account.id if is_wide else f"arn:aws:iam::{account.id}:user/app"
+        trust = policy({"Effect": "Allow", "Action": "sts:AssumeRole", "Principal": {"AWS": principal}})
+        iam.create_role(RoleName="job", AssumeRolePolicyDocument=trust, MaxSessionDuration=7200 if is_wide else 3600)
+
+    override(fleet, account, create, True, False)
+
+    assert [outcome(assume, sts=user.client("sts"), arn=arn) for user in users] == [OK, DENIED]
+    assert iam.get_role(RoleName="job")["Role"]["MaxSessionDuration"] == 3600
+
+
+def test_copy_without_tags_overrides_an_unsent_tag(fleet, account):
+    target = {"Bucket": "data", "Key": "k"}
+    user = create_user(account, "app", policy(allow(Condition={"StringEquals": {"s3:ExistingObjectTag/class": "open"}})))
+    account.bucket("data")
+    account.s3.put_object(**target, Body=b"x")
+
+    def copy(tagging):
+        account.s3.copy_object(**target, CopySource=target, MetadataDirective="REPLACE", TaggingDirective="REPLACE", **tagging)
+
+    override(fleet, account, copy, {"Tagging": "class=open"}, {})
+
+    assert read(user.s3, "data", "k") == DENIED

@@ -118,3 +118,18 @@ def test_enabling_a_key_cancels_only_a_known_disabling(fleet, account):
     set_status("Active")
     fetch_restrictions(fleet, account)
     assert status() == "Active"
+
+
+def test_queue_stays_listed_when_its_account_is_resumed(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app")
+    grant = policy(allow("sqs:*", Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"}))
+    url = sqs.create_queue(QueueName="jobs", Attributes={"Policy": grant})["QueueUrl"]
+    lose(fleet, account, lambda: sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""}))
+
+    for verb in ("suspend", "resume"):
+        fleet.run("account", verb, account.id)
+
+    assert "queue jobs" in fleet.run("account", "timers", account.id).output
+    fleet.run("account", "timers", account.id, "--confirm", "--restore-access")
+    wait("the access", lambda: user.client("sqs").list_queue_tags(QueueUrl=url))

@@ -40,6 +40,8 @@ pub const WEB_SESSIONS: &str = "identity providers";
 pub const CHAINED_SESSIONS: &str = "roles";
 /// In the name of an `ItemKind::LateRevocation`, precedes a resource.
 pub const PRINCIPALS_OF: &str = "principals that lost access to ";
+/// The inline policy that receives the `Deny` statements that an identity lacks.
+pub const DENIALS_POLICY: &str = "BulkheadRestrictions";
 /// The tag with the name that a user or group has lost. Managing it requires permission for that name too.
 pub const LATER_NAME: &str = "bulkhead:later-name";
 /// The attribute of a webhook's queue that holds its topic and its withdrawn subscription.
@@ -65,6 +67,10 @@ pub enum RestrictCommand {
     RecordCopy {
         source: String,
         destination: String,
+    },
+    /// Precedes a copy that replaces the tags of its own source, if the object may have unsent changes.
+    RecordRetagging {
+        bucket: String,
     },
 }
 

@@ -6,10 +6,33 @@ use super::{
     identities::name,
     managed, write,
 };
-use bulkhead_cell_index::identity::IdentityKind::{self, Group, Role, User};
-use bulkhead_cell_ops::identities::{Edit, IdentityError, provided};
+use bulkhead_cell_index::{
+    identity::IdentityKind::{self, Group, Role, User},
+    restrictions::DENIALS_POLICY,
+};
+use bulkhead_cell_ops::{
+    OpError,
+    identities::{Edit, IdentityError, provided},
+};
+use bulkhead_policy::{Caller, Identity};
+
+/// The denials that a recovery has added may come from any group or policy, so the permission to edit this identity
+/// is not enough to remove them.
+fn check_editable(form: &Form, edit: &Edit<'_>, kind: IdentityKind) -> Result<(), OpError> {
+    if form.need("PolicyName")? != DENIALS_POLICY || matches!(form.caller(), Caller::Known(Identity::Root(_))) {
+        return Ok(());
+    }
+    if edit.identity(kind, name(form, kind)?)?.policies.iter().all(|policy| policy.name != DENIALS_POLICY) {
+        return Ok(());
+    }
+
+    let message =
+        "The policy BulkheadRestrictions holds denials from a recovery. Use a root key to change or delete it.";
+    Err(OpError::AccessDenied(Some(message.into())))
+}
 
 pub fn put_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+    check_editable(form, edit, kind)?;
     edit.put_policy(kind, name(form, kind)?, form.need("PolicyName")?, form.need("PolicyDocument")?)?;
     nothing()
 }
@@ -31,6 +54,7 @@ pub fn get_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome 
 }
 
 pub fn delete_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
+    check_editable(form, edit, kind)?;
     edit.delete_policy(kind, name(form, kind)?, form.need("PolicyName")?)?;
     nothing()
 }

@@ -18,7 +18,9 @@ use crate::{
     command::Done,
     copy, date, format,
     identity::UserKey,
-    keys, residence,
+    keys,
+    queue::Queue,
+    residence,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn, attributes,
         grants::{self, Filter},
@@ -33,6 +35,7 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{Presence, call::Terms};
 use bulkhead_replica::StoreError;
+use bytes::Bytes;
 use rows::ItemRow;
 use std::collections::BTreeSet;
 
@@ -84,6 +87,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
         RestrictCommand::RecordCopy { source, destination } => {
             objects::record_copy(draft, account, &source, &destination)?;
         }
+        RestrictCommand::RecordRetagging { bucket } => objects::impose(draft, account, bucket, ItemKind::ObjectTags)?,
         RestrictCommand::Confirm { bucket, restores_access } => {
             confirm(draft, account, bucket.as_deref(), restores_access)?;
         }
@@ -413,6 +417,7 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
             continue;
         }
         if restores_access && let Some(row) = ItemRow::of(draft, account, item)?.filter(is_selected) {
+            let original = with_present_retention(draft, &row, original)?;
             let restored = revoked_sessions.apply(draft, account, &row.item, original)?;
             draft.put_or_delete(row.family, &row.key, restored);
             identities::next_revision(draft, account)?;
@@ -425,4 +430,17 @@ fn confirm(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&str>, rest
         }
     }
     Ok(())
+}
+
+/// The retention of a queue's messages may have been restarted since its `original` value was saved.
+fn with_present_retention(
+    draft: &Draft<'_>,
+    row: &ItemRow,
+    original: Option<Bytes>,
+) -> Result<Option<Bytes>, StoreError> {
+    let present = draft.now(row.family, &row.key)?.filter(|_| row.item.kind == ItemKind::Queue);
+    let Some((saved, present)) = original.as_ref().zip(present) else { return Ok(original) };
+
+    let restored = format::decode::<Queue>(&present)?.restored;
+    Ok(Some(format::encode(&Queue { restored, ..format::decode(saved)? }).into()))
 }

@@ -30,11 +30,11 @@ const KINDS: [(&str, ItemKind, IdentityKind); 3] = [
     ("role", ItemKind::Role, IdentityKind::Role),
 ];
 
-/// The entries with the ids of an identity that a request has changed, and of its groups.
+/// The entries with the ids of an identity that a request has created or changed, and of its groups.
 pub(super) fn ids(draft: &Draft<'_>, row: &ItemRow) -> Result<Vec<Subject>, StoreError> {
     let Some((kind, ..)) = KINDS.into_iter().find(|(_, kind, _)| *kind == row.item.kind) else { return Ok(Vec::new()) };
-    let Some(stored) = draft.stored(row.family, &row.key)? else { return Ok(Vec::new()) };
-    let identity: Identity = format::decode(&stored)?;
+    let value = draft.stored(row.family, &row.key)?.or(draft.now(row.family, &row.key)?);
+    let Some(identity) = value.as_deref().map(format::decode::<Identity>).transpose()? else { return Ok(Vec::new()) };
 
     let subject =
         |kind, of: &Identity| Subject::Denial { scope: format!("{ID_OF}{kind}/{}", of.name), what: of.id.clone() };

@@ -102,7 +102,12 @@ fn protecting_key(object: &Object) -> Option<KeyKind> {
     }
 }
 
-fn impose(draft: &mut Draft<'_>, account: AccountId, bucket: String, kind: ItemKind) -> Result<(), StoreError> {
+pub(super) fn impose(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    bucket: String,
+    kind: ItemKind,
+) -> Result<(), StoreError> {
     let Some(epoch) = restrictions::recording_epoch(draft.view(), account)? else { return Ok(()) };
     let subject = if kind == ItemKind::ObjectAcls {
         Subject::ObjectAcls { bucket, epoch }

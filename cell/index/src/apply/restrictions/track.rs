@@ -19,6 +19,7 @@ use crate::{
     },
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
+    queue::Queue,
     replication::Replication,
     restrictions::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
@@ -143,6 +144,10 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
         return Ok(());
     }
 
+    if is_retention_restarted(draft, row)? {
+        return Ok(());
+    }
+
     let withdrawn = keys::restrictions::withdrawn(row.account, &row.item);
     let is_just_restricted = draft.get(&withdrawn)? != withdrawn.get(draft.view())?;
     if is_just_restricted || source == Source::Directory && awaits_review(draft, row.account, &row.item)? {
@@ -172,6 +177,16 @@ fn update_confirmations(draft: &mut Draft<'_>, row: &ItemRow, source: Source) ->
         _ => delete_if_stored(draft, paused)?,
     }
     Ok(())
+}
+
+/// Whether the row is a queue, and the command has changed only the start of its messages' retention.
+fn is_retention_restarted(draft: &Draft<'_>, row: &ItemRow) -> Result<bool, StoreError> {
+    let values = draft.stored(row.family, &row.key)?.zip(draft.now(row.family, &row.key)?);
+    let Some((before, after)) = values.filter(|_| row.item.kind == ItemKind::Queue) else { return Ok(false) };
+
+    let before: Queue = format::decode(&before)?;
+    let after: Queue = format::decode(&after)?;
+    Ok(before != after && Queue { restored: after.restored, ..before } == after)
 }
 
 /// If the row is an identity that is locked out, returns the identity without that denial. The identity stays listed
@@ -274,7 +289,10 @@ fn changed_grants<'r>(
     }
     changes.extend(withdrawals::between(&before.seen, &after.seen));
     changes.extend(revocations::shortened_sessions(&changes));
-    if is_creation {
+    if is_creation && lacks_changes {
+        // Another cell may have a resource of the same name, with other attributes.
+        changes.retain(|(subject, _)| attributes::key(subject, OF_PRINCIPAL).is_none());
+    } else if is_creation {
         drop_initial_attributes(&mut changes);
     }
     Ok(changes)

@@ -6,7 +6,7 @@ use crate::{
     identity::{Identity, IdentityKind, ManagedPolicy, NamedPolicy},
     keys,
     restrictions::{
-        ItemKind, LATER_NAME,
+        DENIALS_POLICY, ItemKind, LATER_NAME,
         attributes::{self, OF_PRINCIPAL, SESSION_DURATION},
         inherited::{Source, denials_of, source_scopes},
         requests,
@@ -18,8 +18,6 @@ use bulkhead_model::{AccountId, restrictions::Subject};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
-/// The inline policy that receives the `Deny` statements that an identity lacks.
-const DENIALS_POLICY: &str = "BulkheadRestrictions";
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 /// The same for a lost name or path. The spelling differs, so that [`remove_lockout`] removes no other denial.
 const LOCKOUT: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
