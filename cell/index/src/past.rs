@@ -5,6 +5,7 @@ use super::{
     history::{self, Found},
     keys::{self, objects, within},
     record::{Bucket, BucketId, Object},
+    restrictions,
     undo::{self, Before, Item, OBJECT},
     version::{Tags, Versioning},
 };
@@ -41,6 +42,11 @@ impl PastBucket {
         if bucket.mode.versioning != Versioning::Never || bucket.created > self.at {
             return Ok(None);
         }
+        // After a recovery, the tenant could repeat a lost change of tags only for the objects that still existed.
+        if restrictions::had_outdated_tags(view, self.account, &self.name, self.at)? {
+            return Ok(None);
+        }
+
         let item = Item { bucket: &self.name, kind: OBJECT, key };
         let (mut records, of_item) = (view.cursor(keys::replays::FAMILY), keys::undo::of_item(self.account, item));
         records.seek(&keys::undo::before(self.account, item, Timestamp(self.at.0.saturating_add(1))).key)?;

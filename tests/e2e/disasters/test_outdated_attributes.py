@@ -1,8 +1,8 @@
 """Tags, aliases and names that a recovery has left outdated are copied or tested."""
 
 import pytest
-from support.disasters import health, lose
-from support.errors import DENIED
+from support.disasters import health, lose, rewind_target
+from support.errors import DENIED, outcome
 from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import SECRET, allow, deny, deny_if, policy, tags
@@ -174,3 +174,33 @@ def test_unsent_newcomer_gets_the_denial_of_a_group_that_was_renamed(fleet, acco
 
     diverge(fleet, account, lambda: iam.add_user_to_group(**team), tighten)
     expect(user, DENIED)
+
+
+@pytest.mark.release
+@one_cell
+def test_deleted_object_keeps_unknown_tags_after_the_confirmation(fleet, account, iam, user):
+    iam.put_user_policy(UserName="app", PolicyName="guard", PolicyDocument=policy(deny_if("s3:Get*", SECRET)))
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: account.s3.put_object_tagging(**OBJECT, Tagging={"TagSet": tags(**{"class": "secret"})}))
+    alias = f"data-{rewind_target(fleet, account).replace('-', '').replace(':', '').lower()}-s3alias"
+    account.s3.delete_object(**OBJECT)
+    bring_back_first_cell(fleet)
+
+    fleet.run("account", "timers", account.id, "--confirm", "--object-access")
+
+    assert [read(s3, alias, "k") for s3 in (account.s3, user.s3)] == [BODY, DENIED]
+
+
+@pytest.mark.release
+@one_cell
+def test_new_condition_on_a_tag_does_not_override_its_unsent_value(fleet, account, iam, user):
+    sqs = account.client("sqs")
+    url = sqs.create_queue(QueueName="jobs", tags={"class": "open"})["QueueUrl"]
+    guard = deny_if("sqs:*", {"StringEquals": {"aws:ResourceTag/class": "secret"}})
+    fleet.standby(account)
+    fail_over_unnoticed(fleet, account, lambda: sqs.tag_queue(QueueUrl=url, Tags={"class": "secret"}))
+    iam.put_user_policy(UserName="app", PolicyName="guard", PolicyDocument=policy(guard))
+
+    bring_back_first_cell(fleet)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED

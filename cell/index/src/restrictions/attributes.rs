@@ -73,6 +73,24 @@ pub fn without_replaced(selected: &Restrictions, all: &Restrictions) -> Restrict
     })
 }
 
+/// For each of the `values`, when its attribute was last changed, if that is recorded.
+pub fn last_changes(record: &Restrictions, values: &[Subject]) -> Vec<Option<Timestamp>> {
+    let all = record.with_hints_as_denials();
+    let mut changed = BTreeMap::<_, Timestamp>::new();
+    for (subject, entry) in all.entries() {
+        if let Some(attribute) = single_valued(subject) {
+            let latest = changed.entry(attribute).or_default();
+            *latest = entry.imposed.max(*latest);
+        }
+    }
+
+    let last_change = |value| {
+        let (scope, name) = single_valued(value)?;
+        changed.get(&(scope, name)).max(changed.get(&(scope, OTHER_TAGS))).copied()
+    };
+    values.iter().map(last_change).collect()
+}
+
 /// The scope and the name of an attribute that has one value at a time.
 fn single_valued(subject: &Subject) -> Option<(&str, &str)> {
     let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };

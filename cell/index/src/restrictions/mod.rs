@@ -287,6 +287,23 @@ pub fn is_paused_in(view: &dyn Reader, bucket: BucketId, kind: ItemKind) -> Resu
     is_paused(view, state.owner, kind, state.name)
 }
 
+/// Records when an operator ended the pause of a bucket's object tags.
+pub(crate) fn confirmed_tags(bucket: &str) -> Subject {
+    Subject::Denial { scope: format!("confirmed tags of {bucket}"), what: "before".into() }
+}
+
+/// Whether the objects that a bucket had at the time `at` may have had outdated tags.
+pub(crate) fn had_outdated_tags(
+    view: &dyn Reader,
+    account: AccountId,
+    bucket: &str,
+    at: Timestamp,
+) -> Result<bool, StoreError> {
+    let confirmation = entry(view, account, &confirmed_tags(bucket))?;
+    let forgotten = entry(view, account, &Subject::Forgotten)?;
+    Ok(confirmation.or(forgotten).is_some_and(|entry| at <= entry.imposed))
+}
+
 /// Whether the item is a webhook whose subscription was withdrawn.
 pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &Item) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;

@@ -276,7 +276,11 @@ pub(super) fn resume(draft: &mut Draft<'_>, account: AccountId, bucket: Option<&
             draft.delete(keys::restrictions::paused(account, &item));
 
             // A state from the time of the pause still has the outdated ACLs or tags.
-            impose(draft, account, keys::buckets::name(&item.name)?, item.kind)?;
+            let name = keys::buckets::name(&item.name)?;
+            if item.kind == ItemKind::ObjectTags {
+                super::impose(draft, account, [restrictions::confirmed_tags(&name)])?;
+            }
+            impose(draft, account, name, item.kind)?;
         }
     }
     Ok(())

@@ -99,7 +99,10 @@ fn is_marker(subject: &Subject) -> bool {
 fn missing_since(draft: &Draft<'_>, account: AccountId, new: &Restrictions) -> Result<Timestamp, StoreError> {
     let losses = restrictions::losses(draft.view(), account)?;
     let recovered = losses.map(|loss| loss.entry.imposed.min(loss.applied)).max();
-    let imposed = new.entries().filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed);
+
+    // The values of tags can be backdated.
+    let changes = new.entries().filter(|(subject, entry)| !entry.is_lifted && !attributes::is_tag(subject));
+    let imposed = changes.map(|(_, entry)| entry.imposed);
     Ok(imposed.chain(recovered).min().unwrap_or_default())
 }
 

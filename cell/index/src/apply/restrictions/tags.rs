@@ -14,7 +14,10 @@ use crate::{
         requests, statements,
     },
 };
-use bulkhead_model::{AccountId, restrictions::Subject};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    restrictions::{Restrictions, Subject},
+};
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
@@ -108,7 +111,7 @@ pub(super) fn newly_tested_tags(
     draft: &Draft<'_>,
     account: AccountId,
     changes: &[(Subject, bool)],
-) -> Result<Vec<(Subject, bool)>, StoreError> {
+) -> Result<Vec<Subject>, StoreError> {
     let mut statements = String::new();
     for (subject, is_imposed) in changes {
         if let (Subject::Denial { what, .. } | Subject::Remainder { what, .. }, true)
@@ -130,6 +133,17 @@ pub(super) fn newly_tested_tags(
     }
 
     let values = current.seen.into_iter().filter(|subject| matches!(subject, Subject::Denial { .. }));
-    let tested = values.filter(|subject| condition_key(subject).is_some_and(|key| statements.contains(&key)));
-    Ok(tested.map(|subject| (subject, true)).collect())
+    Ok(values.filter(|subject| condition_key(subject).is_some_and(|key| statements.contains(&key))).collect())
+}
+
+/// Records values that tags already had. Their entries are backdated, so that they override no unsent change.
+pub(super) fn record_existing(record: &mut Restrictions, values: Vec<Subject>, now: Timestamp) {
+    let first_gap = restrictions::gaps(record).iter().map(|gap| *gap.start()).min();
+    let last_changes = attributes::last_changes(record, &values);
+
+    for (value, changed) in values.into_iter().zip(last_changes) {
+        if record.is_imposed(&value) != Some(true) {
+            record.impose(value, changed.or(first_gap).unwrap_or(now));
+        }
+    }
 }

@@ -5,7 +5,7 @@ use super::{
     recreated::{self, DELETED, OWN_SETTINGS},
     rewound,
     rows::{ItemRow, account_of},
-    tags::{demote_labels, newly_tested_tags},
+    tags::{demote_labels, newly_tested_tags, record_existing},
     update,
 };
 use crate::{
@@ -95,6 +95,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
             changes.entry(account).or_default().extend(recreated::withdraw(draft, account, &scope)?);
         }
     }
+    let mut tested_tags = BTreeMap::new();
     for account in BTreeSet::from_iter(rows.iter().map(|row| row.account)) {
         let own = rows.iter().filter(|row| row.account == account);
         let mut changed = changed_grants(draft, account, own.clone(), source)?;
@@ -108,7 +109,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
             changed.extend(inherited_denials(draft, account)?);
         }
         if source == Source::Request {
-            changed.extend(newly_tested_tags(draft, account, &changed)?);
+            tested_tags.insert(account, newly_tested_tags(draft, account, &changed)?);
         }
         demote_labels(draft, account, &mut changed)?;
         texts::shorten(&mut changed);
@@ -119,6 +120,9 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         let epoch = restrictions::recording_epoch(draft.view(), account)?;
         update(draft, account, |record| {
             withdrawals::record(record, &changes, now);
+            if let Some(values) = tested_tags.remove(&account).filter(|values| !values.is_empty()) {
+                record_existing(record, values, now);
+            }
             epoch.into_iter().for_each(|epoch| revocations::mark(record, &changes, epoch, now));
         })?;
     }
