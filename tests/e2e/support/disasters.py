@@ -41,11 +41,17 @@ def recover_directory_on_hold(fleet, *source):
     wait("the other cells", lambda: fleet.run("control-plane", "recovery", "--finish"))
 
 
-def stop_third_node(fleet, cell):
-    """The node has all changes so far, and misses the later ones."""
+def wait_for_log(fleet, cell):
+    """Waits until every node has all changes so far."""
     nodes = processes(fleet, cell=cell)
     newest = max(node.admin("GET", "status")["applied"] for node in nodes)
     wait("the log", lambda: all(node.admin("GET", "status")["applied"] >= newest for node in nodes))
+
+
+def stop_third_node(fleet, cell):
+    """The node has all changes so far, and misses the later ones."""
+    wait_for_log(fleet, cell)
+    fleet.run("node", "stop", f"{cell}-3")
     fleet.run("node", "stop", f"{cell}-3")
 
 
