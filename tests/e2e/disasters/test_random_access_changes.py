@@ -45,9 +45,10 @@ class History:
     def excess(self, expected):
         """Describes the requests that succeed although they are not expected to."""
         wait("the account", self.account.s3.list_buckets)
-        found = self.tenant.allowed()
+        # The twin may have refused to create a key.
+        known = (self.twin or self.tenant).credentials
+        found = {(who, what) for who, what in self.tenant.allowed() if who in known}
         self.has_access = bool(found)
-        print("STAT:", len(found), len(expected))
         changes = "\n".join(f"  {json.dumps(change)}" for change in self.log)
         return [f"seed {self.seed} allows {sorted(found - expected)} after\n{changes}"] if found - expected else []
 
@@ -115,8 +116,16 @@ def test_restore_gives_no_access_back(fleet):
     check(everyone, expected)
 
 
-@pytest.mark.parametrize("is_forced_back", [False, True], ids=["old cell returns", "forced failback"])
-def test_changes_in_two_cells_give_no_more_access_than_in_one(fleet, is_forced_back):
+def serve_from(fleet, everyone, cell):
+    fleet.nodes("start", cell)
+    for history in everyone:
+        fail_over(fleet, history.account, cell)
+        history.change(f"after the failover to {cell}", 4)
+        fetch_restrictions(fleet, history.account)
+
+
+@pytest.mark.parametrize("failbacks", [(False, True, False), (True, False, True)], ids=["old cell returns", "forced failback"])
+def test_changes_in_two_cells_give_no_more_access_than_in_one(fleet, failbacks):
     tenants = accounts(fleet, "tenant")
     fleet.run("cell", "stamp", "--name", "c2", "--blueprint", "dev")
     fleet.run("cell", "close", "c1")
@@ -127,26 +136,24 @@ def test_changes_in_two_cells_give_no_more_access_than_in_one(fleet, is_forced_b
         fleet.standby(account)
     everyone = [History(seed, partner, account, twin) for seed, account, twin in zip(SEEDS, tenants, twins)]
     fleet.caught_up()
+    home, standby = "c1", "c3"
 
-    fleet.nodes("kill", "c3")
-    fleet.control_plane("stop")
-    for history in everyone:
-        history.change("unsent")
-    fleet.nodes("kill", "c1")
-    fleet.control_plane("start")
-    fleet.nodes("start", "c3")
-    for history in everyone:
-        fail_over(fleet, history.account, "c3")
-        history.change("after the failover")
-        fetch_restrictions(fleet, history.account)
-
-    if is_forced_back:
-        fleet.nodes("kill", "c3")
-        fleet.nodes("start", "c1")
+    for is_forced_back in failbacks:
+        fleet.nodes("kill", standby)
+        fleet.control_plane("stop")
         for history in everyone:
-            fail_over(fleet, history.account, "c1")
-    fleet.nodes("start", "c3" if is_forced_back else "c1")
-    fleet.caught_up()
-    wait_for_log(fleet, "c1" if is_forced_back else "c3")
+            history.change(f"unsent in {home}")
+        fleet.nodes("kill", home)
+        fleet.control_plane("start")
+        serve_from(fleet, everyone, standby)
 
-    check(everyone, [history.twin.allowed() for history in everyone])
+        if is_forced_back:
+            fleet.nodes("kill", standby)
+            serve_from(fleet, everyone, home)
+        else:
+            home, standby = standby, home
+        fleet.nodes("start", standby)
+        fleet.caught_up()
+
+        wait_for_log(fleet, home)
+        check(everyone, [history.twin.allowed() for history in everyone])
