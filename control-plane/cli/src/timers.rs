@@ -180,8 +180,8 @@ fn text(all: &[Listed], names: &Names) -> String {
     if let Some(table) = resources(all, names, |timers| &timers.newer_backups) {
         text.push_str(&format!(
             "These backups may have writes that their account has lost, so its backups do not expire:\n{table}\
-             Copy what you need with `bulkhead backup restore {account} --at TIME --bucket NAME --into OTHER`, then run \
-             `{confirm}`.\n"
+             Repair any files that `bulkhead backup list {account}` reports as damaged. Copy what you need with \
+             `bulkhead backup restore {account} --at TIME --bucket NAME --into OTHER`, then run `{confirm}`.\n"
         ));
     }
     text + &errors

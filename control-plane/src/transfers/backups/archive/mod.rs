@@ -32,7 +32,7 @@ pub mod writer;
 pub use chain::{Chain, Note, Summary};
 pub use handle::{ChainHandle, Gaps, SecretsKey};
 pub use history::Event;
-pub use survey::Survey;
+pub use survey::{LastBackup, Survey};
 
 use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
 use bulkhead_api::{BackupPoint, BackupTarget};

@@ -12,6 +12,19 @@ pub struct Survey {
     pub epoch: Option<Epoch>,
 }
 
+pub struct LastBackup {
+    /// The newest complete backup that can be read, and its last index.
+    pub readable: Option<(BackupPoint, Summary)>,
+    pub hidden: Option<HiddenBackup>,
+}
+
+/// A damaged index, which may belong to a backup that is newer than all readable ones.
+pub struct HiddenBackup {
+    /// The earliest time that the backup can have.
+    pub since: Timestamp,
+    pub damage: BackupError,
+}
+
 impl Archive {
     /// Lists every moment to which an account can be restored. `events` are those that the target may not have yet.
     ///
@@ -41,42 +54,23 @@ impl Archive {
         Ok(Survey { stored, hiding, epoch })
     }
 
-    /// The newest complete backup and its last index. Fails if a newer chain is damaged.
-    pub async fn last_backup(&self, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
-        for (name, _) in self.chains(account).await?.into_iter().rev() {
+    /// Finds the newest backup that can be read, and any damage that may hide a newer one.
+    pub async fn last_backup(&self, account: AccountId) -> Result<LastBackup, BackupError> {
+        let mut hidden = None;
+        for (name, began) in self.chains(account).await?.into_iter().rev() {
             let mut chain = Chain::load(self, account, name).await?;
+            let point = chain.points().pop();
             if let Some(damage) = chain.damage {
-                return Err(damage);
+                let since = point.as_ref().map_or(began, |point| point.at);
+                hidden.get_or_insert(HiddenBackup { since, damage });
             }
-            if let Some(point) = chain.points().pop() {
-                let (summary, _) = chain.summaries.swap_remove(point.index as usize);
-                return Ok(Some((point, summary)));
-            }
-        }
-        Ok(None)
-    }
 
-    /// Like [`Self::last_backup`], but skips the backups that are damaged.
-    pub async fn last_readable(&self, account: AccountId) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
-        for (name, _) in self.chains(account).await?.into_iter().rev() {
-            let mut chain = Chain::load(self, account, name).await?;
-            if let Some(point) = chain.points().pop() {
+            if let Some(point) = point {
                 let (summary, _) = chain.summaries.swap_remove(point.index as usize);
-                return Ok(Some((point, summary)));
+                return Ok(LastBackup { readable: Some((point, summary)), hidden });
             }
         }
-        Ok(None)
-    }
-
-    /// The buckets in the newest backup that can be read.
-    pub async fn bucket_names(&self, account: AccountId) -> Result<Vec<String>, BackupError> {
-        for (name, _) in self.chains(account).await?.into_iter().rev() {
-            let chain = Chain::load(self, account, name).await?;
-            if let Some(point) = chain.summaries.into_iter().rev().find_map(|(summary, _)| summary.point) {
-                return Ok(point.proof.buckets.into_keys().collect());
-            }
-        }
-        Ok(Vec::new())
+        Ok(LastBackup { readable: None, hidden })
     }
 
     /// When the account was purged, unless it has been backed up since. `events` are as for [`Archive::survey`].

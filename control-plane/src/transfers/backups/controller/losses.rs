@@ -186,8 +186,9 @@ async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> R
     }
     drop(view);
 
+    let point = archive.last_backup(account).await?.readable.and_then(|(_, summary)| summary.point);
     let mut names = Vec::new();
-    for name in archive.bucket_names(account).await? {
+    for name in point.into_iter().flat_map(|point| point.proof.buckets.into_keys()) {
         if read::bucket(&cx.directory.local_view(), &name)?.is_none() {
             names.push(name);
         }

@@ -7,7 +7,7 @@ use crate::{
     context::Context,
     directory::{DirectoryError, format::V12, read},
     transfers::backups::{
-        archive::{Archive, BackupError, Note, Summary},
+        archive::{Archive, BackupError, LastBackup, Note, Summary},
         command::BackupCommand,
     },
 };
@@ -104,7 +104,7 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
 }
 
 /// The newest backup in the target. A recovered directory may know neither of it nor of its restrictions, so those are
-/// imported.
+/// imported. Fails if damage may hide a newer backup.
 pub async fn last_backup(
     cx: &Context,
     target: BackupTarget,
@@ -112,7 +112,9 @@ pub async fn last_backup(
 ) -> Result<Option<(BackupPoint, Summary)>, BackupError> {
     let archive = Archive::open(target, &cx.env).await?;
     import_restrictions(cx, &archive, account).await?;
-    archive.last_backup(account).await
+
+    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
+    hidden.map_or(Ok(readable), |hidden| Err(hidden.damage))
 }
 
 /// Merges the target's restrictions of an account into the directory, and returns them.
@@ -145,9 +147,9 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         return Ok(());
     }
 
-    let last = archive.last_readable(account).await?;
+    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
     let restored_at = read::account(&cx.directory.local_view(), account)?.map(|record| record.created);
-    if last.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
+    if hidden.is_none() && readable.as_ref().is_some_and(|(point, _)| Some(point.at) <= restored_at) {
         return Ok(());
     }
 
@@ -161,7 +163,7 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         other => lifted.get(other).is_some(),
     };
     let mut subjects: Vec<_> = stored.imposed().filter(was_lifted).cloned().collect();
-    if let Some((_, summary)) = last {
+    if let Some((_, summary)) = readable {
         let allowed = stored.regions(summary.regions);
         let added = lifted.regions(Vec::new()).into_iter().filter(|region| !allowed.contains(region));
         subjects.extend(added.map(Subject::Region));
@@ -181,23 +183,34 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
 /// If the last backup may have changes that the account has lost since, keeps that backup until an operator confirms.
 pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
     let known = read::restrictions(&cx.directory.view().await?, Some(account))?;
-    let has_lost_changes = known.imposed().any(|subject| matches!(subject, Subject::LostChanges { .. }));
-    let last = if has_lost_changes { archive.last_readable(account).await? } else { None };
-    let Some((point, summary)) = last.filter(|(point, _)| known.get(&Subject::NewerBackup(point.at)).is_none()) else {
+    let lost_changes = known.entries().filter(|(subject, _)| matches!(subject, Subject::LostChanges { .. }));
+    let Some(last_loss) = lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed).max()
+    else {
         return Ok(());
     };
 
-    let later = known.filter(|_, entry| entry.imposed >= point.at);
-    let is_in_gap = later.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since < point.at));
-    let is_newer = later.imposed().any(|subject| match subject {
+    let LastBackup { readable, hidden } = archive.last_backup(account).await?;
+    let newer = readable.filter(|(point, summary)| is_newer(&known, point.at, summary)).map(|(point, _)| point.at);
+    // The position of a damaged backup is unknown, and its files may still be repaired.
+    let unknown = hidden.map(|hidden| hidden.since).filter(|since| *since <= last_loss);
+
+    let subjects = newer.into_iter().chain(unknown).map(Subject::NewerBackup);
+    let unreported = Vec::from_iter(subjects.filter(|subject| known.get(subject).is_none()));
+    if !unreported.is_empty() {
+        restrictions::impose(&cx.directory, account, unreported, cx.env.clock.wall()).await?;
+    }
+    Ok(())
+}
+
+/// Whether the backup of the time `at` has changes that the account has lost since.
+fn is_newer(known: &Restrictions, at: Timestamp, summary: &Summary) -> bool {
+    let later = known.clone().filter(|_, entry| entry.imposed >= at);
+    let is_in_gap = later.imposed().any(|subject| matches!(subject, Subject::LostReplicas(since) if *since < at));
+    later.imposed().any(|subject| match subject {
         Subject::LostChanges { cell: Some(cell), position } => {
             *cell == summary.cell && summary.read_to() > Some(*position)
         }
         Subject::LostChanges { cell: None, .. } => is_in_gap,
         _ => false,
-    });
-    if is_newer {
-        restrictions::impose(&cx.directory, account, vec![Subject::NewerBackup(point.at)], cx.env.clock.wall()).await?;
-    }
-    Ok(())
+    })
 }
