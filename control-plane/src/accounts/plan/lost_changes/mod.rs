@@ -85,13 +85,16 @@ pub async fn has_lost_writes(cx: &Context, copy: &Link, began: Epoch) -> Result<
     let known = read::restrictions(&view, Some(*account)).map_err(transient)?;
     // Before format 13, only the directory's record of a failover tells of a loss.
     let failovers = read::moves::failovers(&view, *account).map_err(transient)?;
-    let deposals = failovers.iter().filter(|(from, record)| from == cell && record.epoch >= began);
+    let was_deposed = failovers.iter().any(|(from, record)| from == cell && record.epoch >= began);
 
-    // A deposed cell has no position in a feed. It is dismissed once its writes are saved.
-    let has_position = follows.is_some() || read_to > Some(0);
+    // A deposed cell has no position in a feed, even if its rebuild has been prepared. Any writes that were saved from
+    // it are in the cell that it now replaces.
+    let has_position = read_to > Some(0);
+    let dismissed = known.get(&dismissal(cell));
+    let was_saved = dismissed > held.get(&dismissal(cell));
     let unsaved = known.clone().filter(|_, entry| !entry.is_lifted);
-    let last_loss = losses(&unsaved).map(|(_, at)| at).chain(deposals.map(|(_, record)| record.at)).max();
-    let may_be_deposed = !has_position && last_loss > known.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let has_unsaved_loss = losses(&unsaved).map(|(_, at)| at).max() > dismissed.map(|entry| entry.imposed);
+    let may_be_deposed = !has_position && (was_deposed || was_saved || has_unsaved_loss);
 
     Ok(may_be_deposed || compare(&known, &held, cell, follows.as_ref(), read_to).is_some())
 }

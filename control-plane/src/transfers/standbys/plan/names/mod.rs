@@ -43,8 +43,15 @@ pub(crate) async fn deleted(cx: &Context, copy: &Link, mut held: Holdings, began
 
 fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
     let (account, mut buckets, mut keys) = (held.account.account, Vec::new(), Vec::new());
+    let is_written_off = read::account(view, account)?.is_none();
     for (name, claim) in held.buckets {
-        if read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
+        // A rewind or a restore may have brought the bucket back, and this copy may be the last one with its objects.
+        let is_recreated = if is_written_off {
+            read::tombstones::lost_bucket_owner(view, &name)? == Some(account)
+        } else {
+            read::bucket(view, &name)?.is_some_and(|known| known.account == account)
+        };
+        if !is_recreated && read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
             buckets.push(name);
         }
     }
