@@ -29,8 +29,7 @@ struct State {
     read: BTreeSet<CellId>,
     /// The cells that have not been compared yet, because they did not answer.
     silent: BTreeSet<CellId>,
-    /// Whether the recovery has imported restrictions and bucket names from the backup target, or has failed to. Only
-    /// the leader knows.
+    /// Whether the recovery has imported restrictions and bucket names from the backup target. Only the leader knows.
     has_read_backups: bool,
 }
 

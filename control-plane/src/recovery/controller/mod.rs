@@ -162,7 +162,9 @@ impl Keeper {
                 if fleet.recovery != Recovery::Done {
                     self.step(RecoveryStep::Trust { last_claim: census.last_claim }).await?;
                 }
-                self.trust.hold(vec!["the leader is reading the backup target".into()], census.conflicts);
+                let wait = "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make \
+                            the target readable, or set a new one with `bulkhead backup target`";
+                self.trust.hold(vec![wait.into()], census.conflicts);
                 return Ok(fleet.recovery == Recovery::Done);
             }
             let commands = notes::reapply(&self.directory.view().await?, &census.reports)?;

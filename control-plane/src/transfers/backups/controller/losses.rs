@@ -1,7 +1,8 @@
 //! Imports an account's restrictions and bucket names from the backup target after the account or the directory has
 //! lost changes.
 //!
-//! A failover or a recovery tries that first, but does not wait for a target that may be lost as well.
+//! A failover or the recovery of a cell tries that first, but does not wait for a target that may be lost as well. The
+//! directory stays on hold until the target has been read or replaced.
 
 use crate::{
     context::{Context, controller::Controller},
@@ -33,8 +34,6 @@ pub struct ImportRestrictions {
     /// The time of each account's latest loss.
     losses: BTreeMap<AccountId, Timestamp>,
     pending: VecDeque<AccountId>,
-    /// The pending accounts for which a recovery no longer waits, because an attempt has failed.
-    failed: BTreeSet<AccountId>,
     stage: Stage,
     /// Whether all accounts in the target have yet to be queued.
     needs_listing: bool,
@@ -69,7 +68,6 @@ impl ImportRestrictions {
             records,
             losses: BTreeMap::new(),
             pending: VecDeque::new(),
-            failed: BTreeSet::new(),
             stage: Stage::Complete,
             needs_listing: false,
             target: None,
@@ -121,7 +119,6 @@ impl ImportRestrictions {
             self.target = target;
         }
         if self.needs_listing {
-            self.failed.clear();
             let archive = open_target(&self.cx).boxed().await?;
             if let Some(archive) = &archive {
                 let queued = BTreeSet::from_iter(self.pending.clone());
@@ -135,9 +132,7 @@ impl ImportRestrictions {
 
         // An account that fails must not hold up the others.
         self.pending.rotate_left(1);
-        let archive = open_target(&self.cx).boxed().await.inspect_err(|_| self.failed.extend(&self.pending))?;
-        self.failed.insert(account);
-        if let Some(archive) = archive {
+        if let Some(archive) = open_target(&self.cx).boxed().await? {
             let stored = backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
             backups::plan::target::keep_newer_backup(&self.cx, &archive, account).boxed().await?;
             if stage != Stage::Comparing && stored.is_imposed(&Subject::Deletion) != Some(true) {
@@ -145,7 +140,6 @@ impl ImportRestrictions {
             }
         }
         self.pending.pop_back();
-        self.failed.remove(&account);
         Ok(Duration::ZERO)
     }
 }
@@ -156,9 +150,8 @@ impl Job for ImportRestrictions {
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         let result = self.import_next().await;
-        let cannot_list = self.needs_listing && result.is_err();
-        let has_tried_all = cannot_list || self.failed.len() >= self.pending.len();
-        self.cx.trust.set_has_read_backups(self.stage == Stage::WaitingForCells && has_tried_all);
+        let has_read_all = result.is_ok() && self.pending.is_empty();
+        self.cx.trust.set_has_read_backups(self.stage == Stage::WaitingForCells && has_read_all);
         result
     }
 }
@@ -203,9 +196,16 @@ async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> R
 async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {
     let cells = cx.directory.local_cells()?;
     let serving = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.watch.outage(id).is_none());
-    let (cell, _) = serving.ok_or_else(|| BackupError::Unavailable("no cell is serving requests".into()))?;
+    let target = match serving {
+        Some((cell, _)) => backups::plan::target::current(cx, cell).await?,
+        None if cells.values().any(|cell| is_routed(&cell.state)) => {
+            return Err(BackupError::Unavailable("no cell is serving requests".into()));
+        }
+        // No cell is left that could know of a later target, and none can be added during a hold.
+        None => read::backups::plan(&cx.directory.local_view())?.target,
+    };
 
-    match backups::plan::target::current(cx, cell).await? {
+    match target {
         Some(target) => Archive::open(target, &cx.env).await.map(Some),
         None => Ok(None),
     }
