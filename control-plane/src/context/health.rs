@@ -25,6 +25,15 @@ pub struct HealthWatch {
     pub protection: Arc<Mutex<Protection>>,
     /// The retired cells whose nodes have called, with the time of the last call.
     pub returned_cells: Arc<Mutex<BTreeMap<CellId, Instant>>>,
+    /// The cells whose last checkpoint this node has failed to write.
+    pub failed_checkpoints: Arc<Mutex<BTreeMap<CellId, FailedCheckpoints>>>,
+}
+
+#[derive(Default)]
+pub struct FailedCheckpoints {
+    /// The number of failures in a row.
+    pub count: u32,
+    pub last_error: String,
 }
 
 impl HealthWatch {
@@ -35,6 +44,7 @@ impl HealthWatch {
             latest: Arc::default(),
             protection: Arc::default(),
             returned_cells: Arc::default(),
+            failed_checkpoints: Arc::default(),
         }
     }
 }

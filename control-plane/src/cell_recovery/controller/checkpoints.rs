@@ -43,6 +43,7 @@ impl PerCell for WriteCheckpoints {
         let view = self.cx.directory.local_view();
         let cells = self.cx.directory.local_cells()?;
         self.attempts.retain(|id, _| cells.contains_key(id));
+        self.cx.health.failed_checkpoints.lock().retain(|id, _| cells.contains_key(id));
         let interval = CHECKPOINT_SPACING.saturating_mul(u32::try_from(cells.len()).unwrap_or(u32::MAX));
 
         for (id, _) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
@@ -68,13 +69,24 @@ impl PerCell for WriteCheckpoints {
         }
         Ok(round)
     }
+
+    fn begin_term(&mut self) {
+        self.cx.health.failed_checkpoints.lock().clear();
+    }
 }
 
 async fn step(cx: Context, cell: CellId, report: Arc<CellReport>) -> Result<(), DirectoryError> {
     // Expelled nodes must not receive the checkpoint in place of the survivors.
     let written = expelled::record(&cx, &cell, &report).and_then(|()| write(&cx, &cell)).await;
+
+    let mut failed = cx.health.failed_checkpoints.lock();
     if let Err(error) = written {
         tracing::warn!(%cell, %error, "cannot write a checkpoint; will retry");
+        let failures = failed.entry(cell).or_default();
+        failures.count = failures.count.saturating_add(1);
+        failures.last_error = error.to_string();
+    } else {
+        failed.remove(&cell);
     }
     Ok(())
 }

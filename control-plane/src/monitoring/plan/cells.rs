@@ -47,6 +47,10 @@ pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> V
     let down = cx.watch.outage(id).map(|outage| outage.why);
     let builds = cx.watch.of(id).and_then(|seen| seen.build.err());
     let mut found = rules::of_cell(id, record, down.as_deref(), builds.as_deref());
+    // Only the leader writes checkpoints, and a cell that is down is reported as such.
+    if down.is_none() && cx.directory.replica().is_leader() {
+        found.extend(cx.health.failed_checkpoints.lock().get(id).and_then(|failed| rules::of_checkpoints(id, failed)));
+    }
     let Some(report) = current_report(cx, id, record) else {
         found.push(rules::unknown(&format!("cell {id}"), "the status of its nodes has not been collected yet"));
         return found;

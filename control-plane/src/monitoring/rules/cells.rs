@@ -2,8 +2,9 @@
 
 use super::{Found, outage, warning};
 use crate::{
+    context::health::FailedCheckpoints,
     directory::{record::Cell, rules::cell::time},
-    limits::{HEADROOM_LOW_PERCENT, ROLLBACK_REPORTED},
+    limits::{HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, ROLLBACK_REPORTED},
     monitoring::record::Probed,
 };
 use bulkhead_api::{
@@ -87,6 +88,18 @@ pub fn of_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Opt
         let impact = format!("their changes after {} may be missing", time(recovery.last_change));
         let help = format!("bulkhead cell recover {id}");
         warning(Kind::CellFailed, &format!("cell {id}"), "its nodes were started from older disks", &impact, help)
+    })
+}
+
+pub fn of_checkpoints(id: &CellId, failed: &FailedCheckpoints) -> Option<Found> {
+    (failed.count >= JOB_FAILURES_SHOWN).then(|| {
+        warning(
+            Kind::JobFails,
+            &format!("checkpoints of cell {id}"),
+            format!("they cannot be written: {}", failed.last_error),
+            "none, but a start from older disk snapshots could lose changes unnoticed",
+            "check that the cell and the directory accept writes",
+        )
     })
 }
 

@@ -18,7 +18,7 @@ pub mod slo;
 mod workers;
 
 pub use cell_endpoints::of_endpoint;
-pub use cells::{mark_voters, of_cell, of_headroom, of_probes, of_rollback, of_unchecked_accounts};
+pub use cells::{mark_voters, of_cell, of_checkpoints, of_headroom, of_probes, of_rollback, of_unchecked_accounts};
 pub use damage::list_damaged;
 pub use failover::{Spare, down_cell, suggest_failover};
 pub use nodes::{NodeAnswers, of_index, of_node};
