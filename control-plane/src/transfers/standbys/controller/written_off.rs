@@ -98,29 +98,41 @@ async fn rescue_nodes(cx: &Context, cell: &CellId, returned: &[ReturnedNode]) ->
 
     let fleet = read::restrictions(&cx.directory.local_view(), None)?;
     let is_expelled = |node: &ReturnedNode| node.status.is_expelled() || fleet.is_expelled(cell, node.status.node);
-    if !returned.iter().all(is_expelled) {
+    let are_all_expelled = returned.iter().all(is_expelled);
+    if are_all_expelled {
+        for node in returned.iter().filter(|node| node.status.is_expelled()) {
+            cx.cells.readmit(cell, node.admin).await?;
+        }
+    } else {
         let is_informed = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
         anyhow::ensure!(
             returned.iter().all(is_informed),
             "expelled nodes are running beside the recovered ones; stop them"
         );
-        return save_all(cx, cell).await.map(|()| Rescue::Saved);
     }
 
-    for node in returned.iter().filter(|node| node.status.is_expelled()) {
-        cx.cells.readmit(cell, node.admin).await?;
-    }
+    // Revoked tokens must not wait for the accounts, and a failure here must not hide one of theirs.
+    let imported = import_fleet_restrictions(cx, cell).await;
     save_all(cx, cell).await?;
-    Ok(Rescue::Running("only the data of its expelled nodes has been saved; start the other nodes if you can".into()))
+
+    Ok(match imported {
+        Ok(()) if are_all_expelled => Rescue::Running(
+            "only the data of its expelled nodes has been saved; start the other nodes if you can".into(),
+        ),
+        Ok(()) => Rescue::Saved,
+        Err(why) => Rescue::Running(format!(
+            "the writes on its running nodes have been saved, but its list of revoked tokens cannot be read: {why:#}; check \
+             `bulkhead token list` for tokens that you had revoked"
+        )),
+    })
 }
 
 /// An account that cannot be saved does not hold up the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
-    let mut result = import_fleet_restrictions(cx, cell).await;
-
     let tombstones = cx.cells.held_tombstones(cell).await?;
     restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
 
+    let mut result = Ok(());
     for copy in cx.cells.held_copies(cell).await? {
         if copy.is_complete && copy.kind != CopyKind::Fenced {
             let account = copy.account.account;
