@@ -42,6 +42,9 @@ pub struct MergeKept {
 pub struct KeptMerged {
     /// Why the version was not merged and is still kept; `null` if it was merged.
     pub skipped: Option<String>,
+    /// Whether the version was merged without its public grants, because its bucket blocks them.
+    #[serde(default)]
+    pub has_lost_grants: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -79,6 +79,7 @@ struct Handled {
     version: KeptVersion,
     file: Option<PathBuf>,
     skipped: Option<String>,
+    has_lost_grants: bool,
 }
 
 #[derive(Serialize)]
@@ -110,7 +111,12 @@ impl Unsent {
             for version in kept {
                 let file = directory.join(&version.bucket).join(file_name(&version));
                 let skipped = self.fetch(api, &version, &file).await.err().map(|error| error.to_string());
-                versions.push(Handled { version, file: skipped.is_none().then_some(file), skipped });
+                versions.push(Handled {
+                    version,
+                    file: skipped.is_none().then_some(file),
+                    skipped,
+                    has_lost_grants: false,
+                });
             }
         } else {
             let merges = stream::iter(kept).map(|version| self.merge_one(api, version).boxed());
@@ -168,11 +174,10 @@ impl Unsent {
 
     async fn merge_one(&self, api: &Connection, version: KeptVersion) -> Handled {
         let wanted = MergeKept { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
-        let skipped = match api.send(standbys::MERGE_UNSENT.of(&self.account), &wanted).await {
-            Ok(KeptMerged { skipped }) => skipped,
-            Err(error) => Some(error.to_string()),
-        };
-        Handled { version, file: None, skipped }
+        let merged = api.send(standbys::MERGE_UNSENT.of(&self.account), &wanted).await;
+        let KeptMerged { skipped, has_lost_grants } =
+            merged.unwrap_or_else(|error| KeptMerged { skipped: Some(error.to_string()), has_lost_grants: false });
+        Handled { version, file: None, skipped, has_lost_grants }
     }
 
     /// The file appears only when it is complete.
@@ -222,7 +227,8 @@ fn report(verb: &str, report: &Report) -> Output {
     let Report { versions, awaited, left_out } = report;
     let row = |one: &Handled| {
         let saved = one.file.as_ref().map(|file| file.display().to_string());
-        let result = one.skipped.as_ref().map(|why| format!("skipped: {why}")).or(saved)?;
+        let changed = one.has_lost_grants.then(|| "merged without its public grants, which the bucket blocks".into());
+        let result = one.skipped.as_ref().map(|why| format!("skipped: {why}")).or(saved).or(changed)?;
         let KeptVersion { bucket, key, version, .. } = &one.version;
         Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
     };

@@ -1,10 +1,10 @@
 //! The pages that a cell exports to a backup. Each is an ordinary page of a move, plus a catalogue of objects that can be read without knowing the
 //! index format.
 
-use crate::call::{Blob, Exported, Proof, Receipt};
+use crate::call::{Blob, Exported, Proof, Receipt, if_sent};
 use bulkhead_model::{ClaimId, Timestamp};
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The prefix of the follower names that backups use.
@@ -38,13 +38,9 @@ pub struct BackupPage {
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
     /// The blobs that other pages may reference too. Must stay the last field: older builds neither send nor read it.
+    /// Without it, a backup only takes more space.
     #[serde(deserialize_with = "if_sent")]
     pub shared: BTreeSet<u128>,
-}
-
-/// Postcard reports an absent last field as an error. Without the set, a backup only takes more space.
-fn if_sent<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<u128>, D::Error> {
-    BTreeSet::deserialize(from).or_else(|_| Ok(BTreeSet::new()))
 }
 
 /// The buckets and current objects in a page. Stored in backups as JSON: the format is frozen.

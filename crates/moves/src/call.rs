@@ -485,6 +485,11 @@ pub fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_stdvec(message).expect("plain data, and a vector takes all of it").into()
 }
 
+/// Decodes a last field that older builds do not send. Postcard reports its absence as an error.
+pub(crate) fn if_sent<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    T::deserialize(from).or_else(|_| Ok(T::default()))
+}
+
 /// # Errors
 /// When the bytes are no such message, as when they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {

@@ -5,7 +5,7 @@
 
 use crate::{
     Link, Pace,
-    call::{self, Blob, Failure},
+    call::{self, Blob, Failure, if_sent},
     limits::{CALL_TIMEOUT, RESCUES_AT_ONCE},
     transfer,
 };
@@ -27,7 +27,7 @@ pub enum Call {
     Store { version: Bytes },
     /// Returns the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
     List { after: String },
-    /// Moves a kept version into its bucket. Fails permanently if that is not possible.
+    /// Moves a kept version into its bucket, and returns [`Merged`]. Fails permanently if that is not possible.
     Merge { id: String, allow_sse_s3: bool },
     /// Returns a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
     Download { id: String, offset: u64 },
@@ -39,6 +39,13 @@ impl From<Call> for call::Call {
     fn from(call: Call) -> Self {
         Self::Rescue(call)
     }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Merged {
+    /// The version's public grants were removed, because its bucket had blocked them before it was written.
+    #[serde(deserialize_with = "if_sent")]
+    pub has_lost_grants: bool,
 }
 
 /// A position in the search for unsent versions.

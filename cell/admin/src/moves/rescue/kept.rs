@@ -10,6 +10,7 @@ use bulkhead_cell_index::{
     lifecycle::Day,
     record::{BucketId, Layout, Object},
     replication::ReplicationCommand,
+    restrictions::{self, guards::Guard},
     unsent::{self, Kept, Locks},
     view::IndexView,
 };
@@ -23,7 +24,7 @@ use bulkhead_cell_ops::{
     etag, version_id,
 };
 use bulkhead_model::{AccountId, api::control_plane::KeptVersion};
-use bulkhead_moves::call::Chunk;
+use bulkhead_moves::{call::Chunk, rescue::Merged};
 use bulkhead_replica::Reader as _;
 
 const KEY_DESTROYED: &str = "its KMS key has been destroyed";
@@ -39,29 +40,47 @@ impl Moves {
     }
 
     /// Succeeds if the version is not kept any more, so that a merge can be repeated.
-    pub(super) async fn merge_kept(&self, account: AccountId, id: String, allow_sse_s3: bool) -> Result<(), MoveError> {
+    pub(super) async fn merge_kept(
+        &self,
+        account: AccountId,
+        id: String,
+        allow_sse_s3: bool,
+    ) -> Result<Merged, MoveError> {
         let kept = Kept::parse(&id).ok_or_else(|| permanent("invalid unsent version id"))?;
         let view = self.serving(account).await?;
-        let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(()) };
+        let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(Merged::default()) };
         if kept.origin.has_lost_key && !allow_sse_s3 {
             return Err(permanent(
                 "the version's KMS key is missing, and the tenant may have disabled or deleted it; if everybody who \
                  can read the bucket may read this version, use --allow-sse-s3 to merge it with SSE-S3",
             ));
         }
+
+        let own = buckets::by_name(&kept.bucket).get(view.reader())?.filter(|own| own.owner == account);
+        let is_new = match &own {
+            Some(own) => unsent::version(view.reader(), own.id, &kept.key, kept.origin.version.id)?.is_none(),
+            None => false,
+        };
         if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }))
-            && let Some(own) = buckets::by_name(&kept.bucket).get(view.reader())?.filter(|own| own.owner == account)
-            && !own.encryption.allows_customer_keys
-            && unsent::version(view.reader(), own.id, &kept.key, kept.origin.version.id)?.is_none()
+            && own.is_some_and(|own| !own.encryption.allows_customer_keys)
+            && is_new
         {
             return Err(permanent("the version uses SSE-C, which the bucket blocks; allow SSE-C on the bucket first"));
         }
         if object.named_key().is_some() {
             self.secret_of(&view, account, &object).await?;
         }
+
+        let has_lost_grants = is_new
+            && object.marks.acl.iter().any(|grant| grant.to.is_public())
+            && Guard::BlockPublicAcls.was_on(
+                &restrictions::of(view.reader(), account)?,
+                &kept.bucket,
+                kept.origin.modified,
+            );
         match self.execute(Command::Replica(ReplicationCommand::MergeUnsent { bucket, id })).await {
             Err(MoveError::Refused(refusal)) => Err(explain(&refusal).map_or_else(|| refusal.into(), permanent)),
-            outcome => outcome,
+            outcome => outcome.map(|()| Merged { has_lost_grants }),
         }
     }
 

@@ -64,9 +64,9 @@ pub async fn merge(
     Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
 ) -> Reply<KeptMerged> {
     let home = home(&cx, account).await?;
-    match home.call::<()>(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
-        Ok(()) => Ok(Json(KeptMerged { skipped: None })),
-        Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why) })),
+    match home.call(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
+        Ok(rescue::Merged { has_lost_grants }) => Ok(Json(KeptMerged { skipped: None, has_lost_grants })),
+        Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why), has_lost_grants: false })),
         Err(call::Failure::Transient(why)) => Err(Failure::unknown(format!("{why}; it is safe to retry the merge"))),
     }
 }
