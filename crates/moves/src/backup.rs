@@ -1,7 +1,10 @@
 //! The pages that a cell exports to a backup. Each is an ordinary page of a move, plus a catalogue of objects that can be read without knowing the
 //! index format.
 
-use crate::call::{Blob, Exported, Proof, Receipt, if_sent};
+use crate::{
+    call::{Blob, Exported, Proof, Receipt, if_sent},
+    ticket::SealedKey,
+};
 use bulkhead_model::{ClaimId, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -108,6 +111,9 @@ pub struct RestoreObject {
     pub began: Timestamp,
     /// The `next` of the previous answer, or 0. Only cells interpret it.
     pub verified: u64,
+    /// Opens [`Described::key`], in case the account has lost its own key. Must stay the last field: older builds neither send nor read it.
+    #[serde(deserialize_with = "if_sent")]
+    pub secrets: Option<SealedKey>,
 }
 
 /// The answer to [`RestoreObject`].

@@ -108,7 +108,8 @@ impl Setup {
     async fn try_restore(&self, began: Timestamp) -> Result<ObjectRestore, MoveError> {
         let object = self.objects["k"].clone();
         let body = object.body.as_deref().and_then(parse_id).map(|origin| self.bodies[&origin].clone());
-        let mut wanted = RestoreObject { bucket: BUCKET.into(), key: "k".into(), object, body, began, verified: 0 };
+        let mut wanted =
+            RestoreObject { bucket: BUCKET.into(), key: "k".into(), object, body, began, verified: 0, secrets: None };
         loop {
             let answer = self.moves.restore_object(account(1), wanted.clone()).await?;
             if let ObjectRestore::Storing(Receipt::Needs { import, blobs }) = &answer {

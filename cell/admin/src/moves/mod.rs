@@ -201,7 +201,7 @@ impl Moves {
             }
             Call::BackSealed { .. } | Call::RestoreSealed { .. } => encode::<()>(Err(TicketError::Invalid.into())),
             Call::PutBack { bucket, key, object, body, began } => {
-                let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0 };
+                let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0, secrets: None };
                 encode(self.put_back(account, wanted).await)
             }
             Call::Damage(call) => self.answer_about_damage(account, call).await,

@@ -149,12 +149,13 @@ impl Moves {
     }
 
     /// Restores an encrypted object that is not inline. `local` has the account's blobs to reference, by origin. The others are imported, each once, and
-    /// later objects can reference them.
+    /// later objects can reference them. `keys` are as for [`Self::take`], and require that `local` is empty.
     pub(super) async fn take_shared(
         &self,
         account: AccountId,
         Incoming { bucket, key, mut object, sources, .. }: Incoming,
         mut local: BTreeMap<BlobId, BlobId>,
+        keys: Option<(Secret, DataKey)>,
         began: Timestamp,
     ) -> Result<Receipt, MoveError> {
         if self.cell.chunks.is_room_scarce() {
@@ -176,15 +177,21 @@ impl Moves {
             }
             segment.blob = local[&segment.blob];
         }
-        encryption.origins =
-            local.into_iter().filter(|(origin, own)| origin != own).map(|(origin, own)| (own, origin)).collect();
-        let check = self.key_check(account, &encryption.kind, imported).await?;
+        let recipher = if let Some((from, to)) = keys {
+            let recipher = Recipher { from, to: Some(to.secret().clone()), blobs: imported };
+            *encryption = to.encryption;
+            Some(Arc::new(recipher))
+        } else {
+            encryption.origins =
+                local.into_iter().filter(|(origin, own)| origin != own).map(|(origin, own)| (own, origin)).collect();
+            self.key_check(account, &encryption.kind, imported).await?
+        };
         let references = References { new: wanted.iter().map(|(_, own)| (*own, Vec::new())).collect(), source: None };
         let version = Received::RestoredShared { object: format::encode(&object).into(), references, began };
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
         self.check_room_for(&wanted)?;
         let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
-        arrival.recipher = check;
+        arrival.recipher = recipher;
         self.expect(account, arrival, wanted).await
     }
 }

@@ -18,12 +18,13 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::INSPECTED_BYTES;
 use bulkhead_cell_ops::{
-    data_keys::for_backup,
+    data_keys::{DataKey, for_backup, successor},
+    encryption::{OpenKey, Secret, roots::id_of},
     range::{Slice, Slices, chunk_id},
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    backup::{ObjectRestore, RestoreObject, parse_id},
+    backup::{ObjectKey, ObjectRestore, RestoreObject, parse_id},
     call::{Failure, Receipt},
 };
 use std::collections::BTreeMap;
@@ -46,12 +47,20 @@ impl Moves {
         wanted: RestoreObject,
         may_share: bool,
     ) -> Result<ObjectRestore, MoveError> {
-        let RestoreObject { bucket, key, object: described, body, began, verified } = wanted;
+        let RestoreObject { bucket, key, object: described, body, began, verified, secrets } = wanted;
         let unreadable = || Failure::Permanent("cannot decode an object's metadata in the backup".into());
         let object: Object = format::decode(&hex::decode(&described.record).map_err(|_| unreadable())?)?;
         let sources = described.blobs.iter().map(|blob| parse_id(&blob.id).map(BlobId::from).ok_or_else(unreadable));
         let sources = sources.collect::<Result<_, _>>()?;
-        let view = self.serving(account).await?;
+
+        let mut view = self.serving(account).await?;
+        let mut keys = None;
+        if secrets.is_some()
+            && let Some(lost) = self.lost_account_key(&view, account, &object, &described.key)?
+        {
+            (view, keys) = self.replace_account_key(lost).await?;
+        }
+
         let bucket = view.bucket(&bucket)?.filter(|bucket| bucket.owner == account).ok_or(Refusal::NoSuchBucket)?;
         let (current, written) = match view.version(&bucket, &key, None)? {
             Some(Found::Current(current)) => (Some(current.clone()), Some(current.modified)),
@@ -61,7 +70,9 @@ impl Moves {
         let equal = current.as_ref().filter(|current| {
             (current.etag, &current.marks.tags) == (object.etag, &object.marks.tags) && current.has_headers_of(&object)
         });
-        if let Some(why) = self.unusable_key(&view, account, &object, current.is_some() && equal.is_none()).await? {
+        if keys.is_none()
+            && let Some(why) = self.unusable_key(&view, account, &object, current.is_some() && equal.is_none()).await?
+        {
             return Ok(ObjectRestore::Skipped(why));
         }
         if written >= Some(began) {
@@ -80,6 +91,13 @@ impl Moves {
         if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object
             && may_share
         {
+            if keys.is_some() {
+                return self
+                    .take_shared(account, incoming, BTreeMap::new(), keys, began)
+                    .await
+                    .map(ObjectRestore::Storing);
+            }
+
             let segments = segments.clone();
             let (mut local, view) = self.read(move |view| local_blobs(view, account, &segments)).await?;
             let own = |origin: BlobId| local.get(&origin).copied();
@@ -88,10 +106,41 @@ impl Moves {
                 Some((None, _)) => {}
                 None => local.clear(),
             }
-            return self.take_shared(account, incoming, local, began).await.map(ObjectRestore::Storing);
+            return self.take_shared(account, incoming, local, None, began).await.map(ObjectRestore::Storing);
         }
         let restored = |object, body| Received::Restored { object, body, began };
-        self.take(account, incoming, None, restored).await.map(ObjectRestore::Storing)
+        self.take(account, incoming, keys, restored).await.map(ObjectRestore::Storing)
+    }
+
+    /// The account key of an SSE-S3 object in a backup, unless the account still has that key.
+    fn lost_account_key(
+        &self,
+        view: &IndexView,
+        account: AccountId,
+        object: &Object,
+        key: &ObjectKey,
+    ) -> Result<Option<OpenKey>, MoveError> {
+        let (ObjectKey::Wrapped(wrapped) | ObjectKey::Manifest { wrapped, .. }) = key else { return Ok(None) };
+        let Some(encryption) = &object.encryption else { return Ok(None) };
+        let id = encryption.account_key;
+        if encryption.kind != KeyKind::Account || view.account_key(account)?.is_some_and(|own| own.id == id) {
+            return Ok(None);
+        }
+
+        let secret = self.key.open(&hex::decode(wrapped).map_err(|_| MoveError::Secrets)?)?;
+        // A worker must not pass off an object with a KMS key as one with SSE-S3.
+        Ok((id_of(&secret) == id).then_some(OpenKey { account, id, secret }))
+    }
+
+    /// Gives an account without a key its lost one back. Otherwise returns the keys that re-encrypt an object.
+    async fn replace_account_key(&self, lost: OpenKey) -> Result<(IndexView, Option<(Secret, DataKey)>), MoveError> {
+        let (view, own) = self.own_or_adopted(lost.account, &lost.secret).await?;
+        if own.id == lost.id {
+            return Ok((view, None));
+        }
+
+        let new = successor(&view, (&lost, &own), &KeyKind::Account)?;
+        Ok((view, Some((lost.secret, new))))
     }
 
     /// Serves control planes of earlier builds. They cannot skip an object, nor continue a verification.

@@ -116,6 +116,11 @@ impl Moves {
             let is_replica = matches!(call, Call::Queued { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
             self.key = TransferKey::of_pair(&self.shared_secret(peer).await?, (!is_replica).then_some(account));
         }
+        if let Call::RestoreObject(wanted) = &call
+            && let Some(secrets) = wanted.secrets.clone()
+        {
+            self.key = TransferKey::of(caller.key.open(account, secrets)?.0);
+        }
         Ok(match call {
             Call::BackSealed { follower, position, stored, key } => {
                 Call::Back { follower, position, stored, key: caller.key.open(account, key)? }

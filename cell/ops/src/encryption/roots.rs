@@ -197,7 +197,7 @@ impl std::fmt::Display for RootKey {
     }
 }
 
-fn id_of(key: &Secret) -> AccountKeyId {
+pub fn id_of(key: &Secret) -> AccountKeyId {
     AccountKeyId(key.derive_bytes("id of an account key", &[]))
 }
 

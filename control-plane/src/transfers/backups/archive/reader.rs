@@ -12,6 +12,7 @@ use bulkhead_moves::{
     backup::{Described, ObjectRestore, RestoreObject, parse_id},
     call::{Blob, Call, Chunk, Failure, Receipt, Status},
     complete,
+    ticket::SealedKey,
 };
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
@@ -65,6 +66,9 @@ pub struct Selection {
     pub is_one_key: bool,
     pub into: String,
     pub began: Timestamp,
+    /// Lets the cell re-encrypt objects whose account key it has lost.
+    #[serde(default)]
+    pub secrets: Option<SealedKey>,
 }
 
 impl<'r> Reader<'r> {
@@ -257,7 +261,8 @@ impl<'r> Reader<'r> {
     ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
         let (bucket, key, began) = (wanted.into.clone(), key.to_owned(), wanted.began);
-        let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0 };
+        let secrets = wanted.secrets.clone();
+        let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0, secrets };
         let link = self.link.fork();
         loop {
             let since = self.pace.clock.now();

@@ -180,9 +180,11 @@ async fn read_backup(
     let read = async {
         if let Restored::Objects { bucket, prefix, is_one_key, into } = restore.what.clone() {
             let access = access(link, Grant::RestoreObjects { bucket: into.clone() });
-            let wanted = Selection { bucket, prefix, is_one_key, into, began: restore.began };
-            let job =
-                cx.dispatcher.job(account, vec![access], RestoreObjects { chain: archive.handle(&chain), wanted });
+            let chain = archive.handle(&chain);
+            let secrets =
+                cx.cells.seal_backup_key(&link.cell, account, &archive.secrets(&chain)?).await.map_err(unavailable)?;
+            let wanted = Selection { bucket, prefix, is_one_key, into, began: restore.began, secrets };
+            let job = cx.dispatcher.job(account, vec![access], RestoreObjects { chain, wanted });
             return transfer.follow(job, outcome).await.map(|_| Vec::new());
         }
         let began = copy.ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;

@@ -52,7 +52,8 @@ impl Setup {
     pub(super) async fn restore(&self, archive: &Archive, point: &BackupPoint) -> (RestoreOutcome, bool) {
         let chain = archive.chain(account(), point).await.expect("a chain");
         let (bucket, into) = ("bucket".into(), "bucket".into());
-        let wanted = Selection { bucket, prefix: String::new(), is_one_key: false, into, began: Timestamp(2) };
+        let wanted =
+            Selection { bucket, prefix: String::new(), is_one_key: false, into, began: Timestamp(2), secrets: None };
         let report = self.run(RestoreObjects { chain: archive.handle(&chain), wanted }).await.expect("accepted");
         report.result.expect("restored");
         (report.state.outcome, report.state.has_found_damage)
