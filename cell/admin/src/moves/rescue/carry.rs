@@ -48,6 +48,13 @@ enum Keys {
 
 impl Moves {
     pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+        if summary.starts_with(overwritten::UNLOGGED_MARK) {
+            return Err(permanent(
+                "the cell did not know that the bucket had versioning, and its undo log was off or no longer covers \
+                 that time, so such objects can only be abandoned",
+            ));
+        }
+
         let Summary { place: (bucket, key, id), kept, .. } = Summary::decode(summary)?;
         let view = self.cell.index.read(self.deadline()).await?;
         let state = view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Refusal::NoSuchBucket)?;

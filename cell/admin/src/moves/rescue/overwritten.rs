@@ -1,5 +1,6 @@
 //! Finds the objects that a cell may have overwritten only because it did not know that their bucket had versioning.
-//! They are in its undo log, which is deleted when the cell becomes a standby.
+//! They are in its undo log, which is deleted when the cell becomes a standby. If that log is incomplete, the rescue
+//! fails until an operator abandons them.
 
 use super::search::Place;
 use crate::moves::error::MoveError;
@@ -8,16 +9,45 @@ use bulkhead_cell_index::{
     keys::{self, within},
     record::Object,
     restrictions,
-    undo::{Before, Item, OBJECT},
+    undo::{self, Before, Item, OBJECT},
     unsent,
 };
 use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
 use bulkhead_replica::Reader;
 use bytes::Bytes;
 
 /// Precedes the summary of such an object. The serving cell wants it only if versioning was enabled before it was written.
 pub(super) const MARK: &[u8] = b"\0overwritten";
+
+/// Precedes the summary of a version that may have replaced such objects at a time that the undo log does not cover.
+pub(super) const UNLOGGED_MARK: &[u8] = b"\0unlogged";
+
+/// What the undo log says about the periods in which the account lacked changes.
+pub(super) struct Coverage {
+    /// When the account was activated with changes that it still lacks.
+    recoveries: Vec<Timestamp>,
+    /// `None` if the log is off.
+    logged_since: Option<Timestamp>,
+}
+
+impl Coverage {
+    pub fn of(view: &dyn Reader, account: AccountId) -> Result<Self, MoveError> {
+        let mut recoveries = Vec::new();
+        for subject in restrictions::of(view, account)?.imposed() {
+            if let Subject::LostChanges { .. } = subject {
+                recoveries.extend(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.applied));
+            }
+        }
+        Ok(Self { recoveries, logged_since: undo::window(view, account)?.map(|window| window.since) })
+    }
+
+    /// Whether the object may have replaced others that were written after a recovery, and that the log lacks.
+    pub fn misses_predecessors(&self, object: &Object) -> bool {
+        let recovered = self.recoveries.iter().filter(|at| **at <= object.modified).max();
+        object.version().is_null && recovered.is_some_and(|at| self.logged_since.is_none_or(|since| since > *at))
+    }
+}
 
 /// A version in its bucket, or else in the undo log.
 pub(super) fn find(view: &impl Reader, place: &Place) -> Result<Option<Object>, MoveError> {

@@ -44,7 +44,9 @@ pub(super) struct Summary {
 
 impl Summary {
     pub fn decode(bytes: &[u8]) -> Result<Self, call::Failure> {
-        call::decode(bytes.strip_prefix(overwritten::MARK).unwrap_or(bytes))
+        let unmarked =
+            [overwritten::MARK, overwritten::UNLOGGED_MARK].iter().find_map(|mark| bytes.strip_prefix(*mark));
+        call::decode(unmarked.unwrap_or(bytes))
     }
 }
 
@@ -73,6 +75,9 @@ pub fn candidates<R: Reader>(
         Search::Messages { from } => (BTreeSet::new(), messages.scan(reader, account, from)?),
         Search::All { bucket, after } => in_buckets(reader, account, &bucket, after)?,
     };
+
+    let is_fenced = matches!(presence, Presence::Fenced { .. });
+    let coverage = overwritten::Coverage::of(reader, account)?;
     let mut found = Vec::new();
     for place in places {
         let (bucket, key, id) = &place;
@@ -84,11 +89,21 @@ pub fn candidates<R: Reader>(
         // Any other version that the tenant has deleted or overwritten since is not kept.
         let Some(object) = object else { continue };
 
+        let is_in_bucket = mark.is_empty() && !unsent::is_hidden(&state.name);
         let kept = kept_as(state.name, key, &object, failed_over)?;
         let version = version_id::show(kept.origin.version.name());
         let name = format!("{}/{} (version {version})", kept.bucket, kept.key.escape_debug());
         let locks = Locks::of(&object.marks, now);
+        let may_hide_losses = is_fenced && is_in_bucket && coverage.misses_predecessors(&object);
         let summary = call::encode(&Summary { place, kept, etag: object.etag, locks });
+        if may_hide_losses {
+            let name = format!("any object that was overwritten by {name}");
+            found.push(Candidate {
+                name,
+                is_locked: false,
+                summary: [overwritten::UNLOGGED_MARK, &summary].concat().into(),
+            });
+        }
         found.push(Candidate { name, is_locked: locks.is_locked(), summary: [mark, &summary].concat().into() });
     }
     found.extend(messages.candidates(reader, account, epoch, failed_over)?);
@@ -231,9 +246,12 @@ pub fn lacking<R: Reader>(
             continue;
         }
         let Summary { kept, etag, locks, .. } = Summary::decode(&candidate.summary)?;
-        if candidate.summary.starts_with(overwritten::MARK)
-            && !Guard::Versioning.was_on(&record, &kept.bucket, kept.origin.modified)
-        {
+        let was_versioned = || Guard::Versioning.was_on(&record, &kept.bucket, kept.origin.modified);
+        if candidate.summary.starts_with(overwritten::UNLOGGED_MARK) {
+            lacking.extend(was_versioned().then_some(candidate));
+            continue;
+        }
+        if candidate.summary.starts_with(overwritten::MARK) && !was_versioned() {
             continue;
         }
 
