@@ -6,9 +6,11 @@
 use super::{
     format::{self, Record},
     history::{self, Found, Rows},
-    keys::{buckets, objects, within},
+    keys::{buckets, named_keys, objects, within},
+    named_key::NamedKey,
     record::{Bucket, BucketId, Object},
     replication::Status,
+    restrictions::{self, grants},
     version::{Marks, Retention, RetentionMode, Version, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -118,6 +120,12 @@ pub fn instances(view: &impl Reader, account: AccountId, kept: &Kept) -> Result<
         }
     }
     Ok(found)
+}
+
+/// Whether the account lacks a KMS key that another cell has. A key that was destroyed counts only if its deletion had been cancelled.
+pub fn lacks_key(view: &dyn Reader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
+    let deletion = restrictions::entry(view, account, &grants::key_deletion(key))?;
+    Ok(deletion.is_none_or(|entry| entry.is_lifted) && named_keys::key(account, key.id).get(view)?.is_none())
 }
 
 /// The retention and the legal hold of a version.

@@ -319,6 +319,9 @@ fn changes_text(last: &Failover) -> String {
     if !rows.is_empty() {
         text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
+    if last.changes.iter().any(|one| one.what == "encryption key written") {
+        text.push_str("Bulkhead copies missing KMS keys without their aliases, and the tenant must enable them.\n");
+    }
     if last.changes.iter().any(|one| one.what == "message written") {
         text.push_str("Unsent messages need no merge. Bulkhead copies them to their queues.\n");
     }

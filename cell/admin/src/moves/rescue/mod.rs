@@ -3,6 +3,7 @@
 mod carry;
 mod kept;
 mod messages;
+mod named_keys;
 mod overwritten;
 pub(super) mod rescued;
 pub mod search;
@@ -18,6 +19,21 @@ use bulkhead_cell_ops::encryption::OpenKey;
 use bulkhead_model::AccountId;
 use bulkhead_moves::{Presence, call::Failure, rescue::Call};
 use bytes::Bytes;
+
+/// A summary, or what one cell sends to the other, without the mark of its kind.
+enum Payload<'b> {
+    Message(&'b [u8]),
+    NamedKey(&'b [u8]),
+    Version(&'b [u8]),
+}
+
+impl<'b> Payload<'b> {
+    fn of(bytes: &'b [u8]) -> Self {
+        let message = bytes.strip_prefix(messages::MARK).map(Self::Message);
+        let key = bytes.strip_prefix(named_keys::MARK).map(Self::NamedKey);
+        message.or(key).unwrap_or(Self::Version(bytes))
+    }
+}
 
 impl Moves {
     pub(super) async fn rescue(&self, account: AccountId, call: Call) -> Bytes {
@@ -36,16 +52,18 @@ impl Moves {
                 encode(read.await.map(|(lacking, _)| lacking))
             }
             Call::Read { summary } => {
-                let read = match summary.strip_prefix(messages::MARK) {
-                    Some(summary) => self.read_message(account, summary).await,
-                    None => self.read_unsent(account, &summary).await,
+                let read = match Payload::of(&summary) {
+                    Payload::Message(summary) => self.read_message(account, summary).await,
+                    Payload::NamedKey(summary) => self.read_named_key(account, summary).await,
+                    Payload::Version(summary) => self.read_unsent(account, summary).await,
                 };
                 encode(read.map(|version| self.key.sign(Message::Unsent, version)))
             }
             Call::Store { version } => encode(match self.key.verify(Message::Unsent, &version) {
-                Ok(version) => match version.strip_prefix(messages::MARK) {
-                    Some(message) => self.store_message(account, message).await,
-                    None => self.store_unsent(account, version).await,
+                Ok(carried) => match Payload::of(carried) {
+                    Payload::Message(message) => self.store_message(account, message).await,
+                    Payload::NamedKey(key) => self.store_named_key(account, key).await,
+                    Payload::Version(version) => self.store_unsent(account, version).await,
                 },
                 Err(error) => Err(error.into()),
             }),

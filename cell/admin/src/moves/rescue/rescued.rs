@@ -2,7 +2,7 @@
 //!
 //! Without this, the control plane could not confirm them, and each repeated rescue would deliver consumed messages again.
 
-use super::{messages, search};
+use super::{Payload, messages, search};
 use crate::moves::error::MoveError;
 use bulkhead_cell_index::{command::Refusal, record::Etag, residence::NOT_SERVED, unsent::Kept, view::IndexView};
 use bulkhead_cell_limits::moves::RESCUES_REMEMBERED_MAX;
@@ -53,11 +53,16 @@ impl Rescued {
     ) -> Result<Vec<Candidate>, MoveError> {
         let mut others = Vec::new();
         for candidate in all {
-            let id = if let Some(summary) = candidate.summary.strip_prefix(messages::MARK) {
-                call::decode::<messages::Summary>(summary)?.id()
-            } else {
-                let search::Summary { kept, etag, .. } = search::Summary::decode(&candidate.summary)?;
-                Id::of_version(&kept, &etag)
+            let id = match Payload::of(&candidate.summary) {
+                Payload::Message(summary) => call::decode::<messages::Summary>(summary)?.id(),
+                Payload::Version(summary) => {
+                    let search::Summary { kept, etag, .. } = search::Summary::decode(summary)?;
+                    Id::of_version(&kept, &etag)
+                }
+                Payload::NamedKey(_) => {
+                    others.push(candidate);
+                    continue;
+                }
             };
             let key = Self::key(view, account, id)?;
             if !self.0.lock().contains(&key) {

@@ -1,13 +1,15 @@
-//! Finds the versions and messages that exist only in the cell that served an account before a failover. Pure.
+//! Finds the versions, messages and KMS keys that exist only in the cell that served an account before a failover. Pure.
 
 use super::{
+    Payload,
     messages::{self, Messages},
-    overwritten, permanent,
+    named_keys, overwritten, permanent,
 };
 use crate::moves::{error::MoveError, export::bucket_from};
 use bulkhead_cell_index::{
     command::Refusal,
     copy,
+    encryption::NamedKeyId,
     feed::{self, FeedEntry, FeedPage, RowChange},
     format,
     keys::{self, objects, tags::AccountTag},
@@ -20,7 +22,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
 use bulkhead_cell_ops::version_id;
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Timestamp, restrictions::Restrictions};
 use bulkhead_moves::{
     Presence, call,
     rescue::{Candidate, Candidates, Search},
@@ -65,12 +67,16 @@ pub fn candidates<R: Reader>(
     let (Presence::Fenced { epoch } | Presence::Copy { began: epoch }) = presence else {
         return Err(Refusal::Presence(presence).into());
     };
+
     let mut messages = Messages::default();
+    let mut key_ids = if from == Search::ALL { keys::named_keys::ids(reader, account)? } else { Vec::new() };
     let (places, next) = match from {
-        Search::Feed(position) => in_feed(reader, account, call::decode(&position)?, &mut messages)?,
+        // This sorts before the name of every bucket.
+        _ if !key_ids.is_empty() => (BTreeSet::new(), Some(Search::All { bucket: "\0".into(), after: None })),
+        Search::Feed(position) => in_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?,
         Search::FeedWithQueues { position, changed } => {
             messages.changed = Some(changed);
-            in_feed(reader, account, call::decode(&position)?, &mut messages)?
+            in_feed(reader, account, call::decode(&position)?, &mut messages, &mut key_ids)?
         }
         Search::Messages { from } => (BTreeSet::new(), messages.scan(reader, account, from)?),
         Search::All { bucket, after } => in_buckets(reader, account, &bucket, after)?,
@@ -78,7 +84,7 @@ pub fn candidates<R: Reader>(
 
     let is_fenced = matches!(presence, Presence::Fenced { .. });
     let coverage = overwritten::Coverage::of(reader, account)?;
-    let mut found = Vec::new();
+    let mut found = named_keys::candidates(reader, account, key_ids)?;
     for place in places {
         let (bucket, key, id) = &place;
         let Some(state) = view.bucket_state(*bucket)? else { continue };
@@ -98,11 +104,8 @@ pub fn candidates<R: Reader>(
         let summary = call::encode(&Summary { place, kept, etag: object.etag, locks });
         if may_hide_losses {
             let name = format!("any object that was overwritten by {name}");
-            found.push(Candidate {
-                name,
-                is_locked: false,
-                summary: [overwritten::UNLOGGED_MARK, &summary].concat().into(),
-            });
+            let summary = [overwritten::UNLOGGED_MARK, &summary].concat().into();
+            found.push(Candidate { name, is_locked: false, summary });
         }
         found.push(Candidate { name, is_locked: locks.is_locked(), summary: [mark, &summary].concat().into() });
     }
@@ -128,7 +131,13 @@ pub(super) fn kept_as(
 
 type Found = (BTreeSet<Place>, Option<Search>);
 
-fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut Messages) -> Result<Found, MoveError> {
+fn in_feed(
+    view: &dyn Reader,
+    account: AccountId,
+    from: Position,
+    messages: &mut Messages,
+    key_ids: &mut Vec<NamedKeyId>,
+) -> Result<Found, MoveError> {
     let mut places = BTreeSet::new();
     let Some((mut next, mut done)) = from.feed else { return Ok((places, Some(Search::ALL))) };
     let FeedPage::Entries(entries) = feed::read(view, account, next, PAGE_FEED_BYTES)? else {
@@ -136,7 +145,8 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
     };
     'entries: for (number, entry) in &entries {
         for row in entry.rows.iter().skip(done as usize) {
-            if places.len() + messages.numbers.len() >= UNSENT_PER_CALL {
+            // A key ends the page, so that it is saved before the versions that need it.
+            if places.len() + messages.numbers.len() >= UNSENT_PER_CALL || !key_ids.is_empty() {
                 break 'entries;
             }
             // The new cell may have overwritten versions or expired messages that this one has kept.
@@ -145,6 +155,7 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position, messages: &mut
             }
             places.extend(written(row)?.filter(|place| !entry.is_relocation && !is_displaced(entry, row, place)));
             messages.note(view, account, row)?;
+            key_ids.extend(named_keys::written(row)?);
             done += 1;
         }
         (next, done) = (number + 1, 0);
@@ -239,31 +250,36 @@ pub fn lacking<R: Reader>(
     let record = restrictions::of(view.reader(), account)?;
     let mut lacking = Vec::new();
     for candidate in candidates {
-        if let Some(summary) = candidate.summary.strip_prefix(messages::MARK) {
-            if messages::is_lacking(view.reader(), account, summary)? {
-                lacking.push(candidate);
-            }
-            continue;
-        }
-        let Summary { kept, etag, locks, .. } = Summary::decode(&candidate.summary)?;
-        let was_versioned = || Guard::Versioning.was_on(&record, &kept.bucket, kept.origin.modified);
-        if candidate.summary.starts_with(overwritten::UNLOGGED_MARK) {
-            lacking.extend(was_versioned().then_some(candidate));
-            continue;
-        }
-        if candidate.summary.starts_with(overwritten::MARK) && !was_versioned() {
-            continue;
-        }
-
-        // The deposed cell has already decided which retention periods have expired, so the local clock is not used.
-        let is_it = |own: &Object| {
-            own.etag == etag
-                && Locks::of(&own.marks, Timestamp::default()).covers(locks)
-                && !kept.origin.takes_over_hold(locks.legal_hold, own)
+        let is_lacking = match Payload::of(&candidate.summary) {
+            Payload::Message(summary) => messages::is_lacking(view.reader(), account, summary)?,
+            Payload::NamedKey(summary) => named_keys::is_lacking(view.reader(), account, summary)?,
+            Payload::Version(summary) => lacks_version(view.reader(), account, &record, summary)?,
         };
-        if !unsent::instances(view.reader(), account, &kept)?.iter().any(is_it) {
-            lacking.push(candidate);
-        }
+        lacking.extend(is_lacking.then_some(candidate));
     }
     Ok(lacking)
+}
+
+fn lacks_version(
+    view: &impl Reader,
+    account: AccountId,
+    record: &Restrictions,
+    summary: &[u8],
+) -> Result<bool, MoveError> {
+    let Summary { kept, etag, locks, .. } = Summary::decode(summary)?;
+    let was_versioned = || Guard::Versioning.was_on(record, &kept.bucket, kept.origin.modified);
+    if summary.starts_with(overwritten::UNLOGGED_MARK) {
+        return Ok(was_versioned());
+    }
+    if summary.starts_with(overwritten::MARK) && !was_versioned() {
+        return Ok(false);
+    }
+
+    // The deposed cell has already decided which retention periods have expired, so the local clock is not used.
+    let is_it = |own: &Object| {
+        own.etag == etag
+            && Locks::of(&own.marks, Timestamp::default()).covers(locks)
+            && !kept.origin.takes_over_hold(locks.legal_hold, own)
+    };
+    Ok(!unsent::instances(view, account, &kept)?.iter().any(is_it))
 }
