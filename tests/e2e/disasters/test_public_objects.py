@@ -97,7 +97,8 @@ def test_public_acl_that_an_unsent_block_would_have_refused_grants_nothing(fleet
     else:
         bring_back_first_cell(fleet)
 
-    assert merge(fleet, account) == {}
+    report = fleet.run("account", "unsent", account.id, "--merge").output
+    assert ("without its public grants" in report) == fails_back
     assert [read(s3, "data", "c") for s3 in (account.s3, anonymous(fleet))] == [b"x", DENIED]
 
 

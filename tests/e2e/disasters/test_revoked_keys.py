@@ -7,7 +7,7 @@ from support.errors import DENIED
 from support.fleet import one_cell, read, wait
 from support.identities import create_user
 from support.policies import allow, deny, policy
-from support.unsent import bring_back_first_cell, fail_over_unnoticed, merge
+from support.unsent import bring_back_first_cell, fail_over_unnoticed
 
 BODY = b"secret"
 OBJECT = {"Bucket": "data", "Key": "k"}
@@ -89,7 +89,7 @@ def test_unsent_revocation_does_not_make_a_merge_publish_an_object_that_was_take
     bring_back_first_cell(fleet)
     report = said(fleet, account)
     assert "do not account for 1 version" in report
-    merge(fleet, account, "--only-unsent")
+    assert "Left out 1 saved version" in fleet.run("account", "unsent", account.id, "--merge", "--only-unsent").output
     assert read(account.s3, "data", "late") == BODY
     assert get(guest) != BODY, report
 

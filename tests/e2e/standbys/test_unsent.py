@@ -41,6 +41,7 @@ def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
         s3.put_object(Bucket="plain", Key="sse-c", Body=b"unsent", **CUSTOMER_KEY)
         key = account.client("kms").create_key()["KeyMetadata"]["Arn"]
         s3.put_object(Bucket="plain", Key="kms", Body=large, ServerSideEncryption="aws:kms", SSEKMSKeyId=key)
+        account.client("kms").schedule_key_deletion(KeyId=key)
         account.bucket("late")
         s3.put_object(Bucket="late", Key="../k", Body=b"unsent")
 
