@@ -171,10 +171,14 @@ pub async fn for_machines(
     let view = cx.directory.local_view();
     let long_poll = read::meta(&view)?.cells >= LONG_POLL_CELLS;
     let version = read::generation(&view)?.published(read::settings_version(&view)?);
+    let unchanged = SettingsFor { version, long_poll, ..SettingsFor::default() };
     // A recovery restores `cell.undo-days` only at its end. Until then, the directory's value could make a cell delete undo logs.
-    if version == known || (cell.is_some() && read::is_on_hold(&view)?) {
-        return Ok(Json(SettingsFor { version, rules: None, long_poll }));
+    let is_held_back = cell.is_some() && read::is_on_hold(&view)?;
+    let has_news = if is_held_back { cx.trust.doubt(&cx.directory)?.is_none() } else { version != known };
+    if !has_news {
+        return Ok(Json(unchanged));
     }
+
     // Nodes also get the routers' settings, which apply to their cell endpoints.
     let is_read =
         |name: &str| settings::known(name).is_some_and(|setting| cell.is_some() || setting.reader == Reader::Routers);
@@ -183,6 +187,10 @@ pub async fn for_machines(
         Some(cell) => Rule { fleet: rules::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() },
         None => rules::of_fleet(&record.said, record.rollout.as_ref()),
     };
-    let rules = records.map(|(name, record)| (name, rule(&record))).collect();
-    Ok(Json(SettingsFor { version, rules: Some(rules), long_poll }))
+    let rules = Some(records.map(|(name, record)| (name, rule(&record))).collect());
+    Ok(Json(if is_held_back {
+        SettingsFor { held_back: rules, ..unchanged }
+    } else {
+        SettingsFor { rules, ..unchanged }
+    }))
 }

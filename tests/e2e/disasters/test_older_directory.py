@@ -1,5 +1,6 @@
 """An operator's decisions survive a directory that goes back in time."""
 
+import contextlib
 import shutil
 from pathlib import Path
 
@@ -17,7 +18,8 @@ from support.disasters import (
 )
 from support.errors import DENIED, outcome
 from support.fleet import FAR, Account, moment, one_cell, read, wait
-from support.identities import accounts_in_two_cells, create_user, with_key
+from support.identities import accounts_in_two_cells, create_user, wait_for_setting, with_key
+from support.outside import Outside
 from support.policies import allow, policy
 from support.unsent import fail_over
 
@@ -473,3 +475,30 @@ def test_repeated_revocation_does_not_hide_the_misuse_of_a_token(fleet):
 
     wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
     assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]
+
+
+@one_cell
+def test_removed_webhook_host_is_refused_by_a_cell_that_missed_its_removal(fleet, account):
+    sns = account.client("sns")
+    topic = sns.create_topic(Name="news")["TopicArn"]
+    fleet.standby(account)
+
+    with contextlib.ExitStack() as stack:
+        origin = f"http://127.0.0.1:{Outside(stack, fleet.dir).mock(lambda request: (204, {}, ''))}"
+
+        def subscribe():
+            return outcome(sns.subscribe, TopicArn=topic, Protocol="http", Endpoint=origin)
+
+        fleet.run("setting", "set", "cell.webhook-hosts", origin, "--bake-seconds", 0)
+        wait_for_setting(fleet, "cell.webhook-hosts", origin)
+        copy = snapshot(fleet)
+        fleet.nodes("kill", "c3")
+        fleet.run("setting", "set", "cell.webhook-hosts", "none", "--bake-seconds", 0)
+        wait("the notes", lambda: is_in_index(fleet, "c1", '"value":"none"'))
+
+        recover_directory_on_hold(fleet, copy)
+        fleet.nodes("kill", "c1")
+        fleet.nodes("start", "c3")
+        fail_over(fleet, account, "c3")
+
+        wait("the refusal", lambda: subscribe() == "InvalidParameter")

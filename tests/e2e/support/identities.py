@@ -36,11 +36,15 @@ def accounts_in_two_cells(fleet):
 def allow_identity_providers(fleet, *hosts):
     """Returns once every node has applied the setting."""
     fleet.run("setting", "set", PROVIDER_HOSTS, ",".join(hosts), "--bake-seconds", 0)
+    wait_for_setting(fleet, PROVIDER_HOSTS, hosts[0])
+
+
+def wait_for_setting(fleet, name, value):
     nodes = [process for process in fleet.json("node", "list") if process["role"] == "cell"]
     assert nodes
 
     def has_setting(node):
         with urlopen(f"http://{node['addresses']['admin']}/metrics", timeout=DEADLINE_SECONDS) as response:
-            return any(PROVIDER_HOSTS in line and hosts[0] in line for line in response.read().decode().splitlines())
+            return any(name in line and value in line for line in response.read().decode().splitlines())
 
     wait("the setting on every node", lambda: all(map(has_setting, nodes)))

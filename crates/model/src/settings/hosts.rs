@@ -49,6 +49,13 @@ impl Hosts {
     pub fn contains(&self, host: &Host) -> bool {
         self.0.contains(host)
     }
+
+    /// The hosts that are in both lists.
+    #[must_use]
+    pub fn intersection(mut self, other: &Self) -> Self {
+        self.0.retain(|host| other.contains(host));
+        self
+    }
 }
 
 impl Host {

@@ -55,6 +55,8 @@ pub struct Live(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     now: ArcSwap<Settings>,
+    /// The settings in the last answer, which may have been refused or held back. They can still forbid hosts.
+    offered: ArcSwap<Settings>,
     /// The directory in which they are saved; `None` when they are not.
     dir: Option<PathBuf>,
     /// The kind of this process, and its cell.
@@ -127,6 +129,10 @@ impl Live {
         let path = format!("/v1/settings/for?known={known}{cell}{wait}");
         let answer: SettingsFor = control_plane.json(Method::GET, &path, None::<&()>, timeout).await?;
         self.0.long_poll.store(answer.long_poll, Ordering::Relaxed);
+
+        let offered = answer.rules.clone().or(answer.held_back).unwrap_or_default();
+        self.0.offered.store(Arc::new(Settings { version: answer.version, rules: offered }));
+
         let Some(rules) = answer.rules else { return Ok(false) };
         Ok(self.take(Settings { version: answer.version, rules })?)
     }
@@ -195,12 +201,17 @@ impl Live {
         }
     }
 
-    /// The hosts that a setting names. None for settings of another kind.
+    /// The hosts that a setting names. None for settings of another kind. If a recovered control plane has another
+    /// list, either may be the later one, so both must allow a host.
     pub fn hosts(&self, setting: &Setting) -> Hosts {
-        match self.value(setting, None, None) {
+        let hosts_in = |settings: &Settings| match settings.effective(setting, None, None) {
             Value::Choice(hosts) => Hosts::parse(&hosts).unwrap_or_default(),
             Value::Switch(_) | Value::Number(_) => Hosts::default(),
-        }
+        };
+
+        let own = hosts_in(&self.0.now.load());
+        let offered = self.0.offered.load();
+        if offered.rules.contains_key(setting.name) { own.intersection(&hosts_in(&offered)) } else { own }
     }
 }
 

@@ -74,7 +74,7 @@ async fn a_process_holds_its_last_good_settings_on_disk_and_starts_with_them() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let below = dir.path().join("not/there/yet");
     assert_eq!(Live::open(&below, None).version(), 0, "nothing was saved");
-    let answer = |of: Settings| SettingsFor { version: of.version, rules: Some(of.rules), long_poll: false };
+    let answer = |of: Settings| SettingsFor { version: of.version, rules: Some(of.rules), ..SettingsFor::default() };
     let (live, question, is_well) = asked(&below, answer(retries(7, 3))).await;
     assert_eq!((question.as_str(), is_well), ("/v1/settings/for?known=0&cell=c1", true));
     assert_eq!((live.version(), live.number(&RETRY_PERCENT, None)), (7, 3));
@@ -94,7 +94,7 @@ async fn settings_that_are_added_under_the_same_version_arrive() {
         Json(SettingsFor {
             version: 7,
             rules: (uri.query() != Some("known=7")).then(|| retries(7, 3).rules),
-            long_poll: false,
+            ..SettingsFor::default()
         })
     };
     let routes = Router::new().route("/v1/settings/for", get(handler));
@@ -126,7 +126,7 @@ async fn a_long_poll_is_sent_only_on_request_and_not_repeated_after_a_refusal() 
     let (env, live) = (Env::for_tests(1), Live::default());
     let handler = async |uri: Uri| match uri.query() {
         Some("known=0&wait=true") => Err(http::StatusCode::BAD_REQUEST),
-        Some(_) | None => Ok(Json(SettingsFor { version: 0, rules: None, long_poll: true })),
+        Some(_) | None => Ok(Json(SettingsFor { long_poll: true, ..SettingsFor::default() })),
     };
     let routes = Router::new().route("/v1/settings/for", get(handler));
     let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
