@@ -55,8 +55,6 @@ pub const SOURCES_PER_CALL: usize = 512;
 pub const LISTED_DESTINATIONS_MAX: usize = 256;
 /// Unsent changes in one answer, after which it takes no further entry of the feed.
 pub const UNSENT_PER_CALL: usize = 256;
-/// Attempts to store an unsent KMS key. The keys that are copied at once conflict with each other.
-pub const KEY_RESCUE_TRIES: usize = 2 * bulkhead_moves::limits::RESCUES_AT_ONCE;
 /// Rescued messages that a node remembers, at 56 bytes each. A forgotten message may be delivered again.
 pub const RESCUES_REMEMBERED_MAX: usize = 250_000;
 /// Days for which a version that a failover left behind is kept, unless it is locked for longer.

@@ -28,8 +28,6 @@ from support.unsent import (
     merge,
 )
 
-pytestmark = pytest.mark.release
-
 
 def listed_keys(kms):
     return {key["KeyId"] for key in kms.list_keys()["Keys"]}
@@ -81,6 +79,7 @@ def test_overwritten_objects_that_the_undo_log_lacks_are_reported(fleet, account
     account.assert_holds("data", {"k": b"last"})
 
 
+@pytest.mark.release
 @one_cell
 @pytest.mark.parametrize("search", ["feed", "full"])
 def test_unsent_kms_keys_are_saved_disabled(fleet, account, search):
@@ -109,6 +108,7 @@ def test_unsent_kms_keys_are_saved_disabled(fleet, account, search):
         assert read(account.s3, "data", key) == b"body"
 
 
+@pytest.mark.release
 @one_cell
 def test_destroyed_kms_key_returns_only_if_its_deletion_was_cancelled(fleet, account):
     kms = account.client("kms")
@@ -142,7 +142,7 @@ def test_destroyed_kms_key_returns_only_if_its_deletion_was_cancelled(fleet, acc
     bring_back_first_cell(fleet)
 
     assert {cancelled, deleted} & listed_keys(kms) == {cancelled}
-    assert restricted not in listed_keys(kms) or "leaver" not in kms.get_key_policy(KeyId=restricted)["Policy"]
+    assert "leaver" not in kms.get_key_policy(KeyId=restricted)["Policy"]
     kms.enable_key(KeyId=cancelled)
     account.assert_holds("data", {"k": b"body"})
 
@@ -167,6 +167,7 @@ def test_bucket_that_an_unsent_rewind_has_recreated_is_kept(fleet, account):
     account.assert_holds("data", bodies)
 
 
+@pytest.mark.release
 @one_cell
 def test_bucket_is_kept_if_its_saved_writes_are_lost_with_the_new_cell(fleet, account):
     account.bucket("data", lock=True)
@@ -193,6 +194,7 @@ def test_bucket_is_kept_if_its_saved_writes_are_lost_with_the_new_cell(fleet, ac
     account.assert_holds("data", {"k": b"x"})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("target", ["returns", "replaced"])
 def test_directory_stays_on_hold_while_the_backup_target_is_unreadable(fleet, target):
     account, neighbour = accounts_in_two_cells(fleet)
@@ -224,6 +226,7 @@ def test_directory_stays_on_hold_while_the_backup_target_is_unreadable(fleet, ta
         assert outcome(neighbour.s3.create_bucket, Bucket="newer") == "BucketAlreadyExists"
 
 
+@pytest.mark.release
 @one_cell
 def test_health_reports_checkpoints_that_cannot_be_written(fleet):
     nodes = processes(fleet, cell="c1")
@@ -239,6 +242,7 @@ def test_health_reports_checkpoints_that_cannot_be_written(fleet):
     wait("its end", lambda: "checkpoints of cell c1" not in health(fleet))
 
 
+@pytest.mark.release
 @one_cell
 @pytest.mark.parametrize("has_new_key", [False, True])
 def test_objects_are_restored_although_their_account_key_was_lost(fleet, account, has_new_key):
@@ -266,6 +270,7 @@ def test_objects_are_restored_although_their_account_key_was_lost(fleet, account
         account.assert_holds(name, bodies)
 
 
+@pytest.mark.release
 def test_unreadable_notes_of_a_returned_cell_are_reported_after_its_accounts(fleet, account):
     home = account.cell()
     account.bucket("data")

@@ -20,6 +20,7 @@ pub(crate) mod withdrawals;
 
 use crate::{
     keys::{self, accounts, tags::AccountTag, within},
+    named_key::NamedKey,
     queue::{Queue, read::rows},
     record::BucketId,
 };
@@ -72,6 +73,8 @@ pub enum RestrictCommand {
     RecordRetagging {
         bucket: String,
     },
+    /// Stores a KMS key that only a deposed cell had, unless the account has got or deleted it meanwhile.
+    SaveKey(Box<NamedKey>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,18 @@ impl OpenKey {
         key.versions.push(self.secret.wrap(rng, &secret, &label).into());
     }
 
+    /// Wraps all versions of a named key with this account key instead of `earlier`.
+    ///
+    /// # Errors
+    /// When `earlier` does not open a version.
+    pub fn rewrap_versions(&self, rng: &Rng, earlier: &Secret, key: &mut NamedKey) -> Result<(), NotAuthentic> {
+        for (version, wrapped) in key.versions.iter_mut().enumerate() {
+            let label = bound(key.id, version);
+            *wrapped = self.secret.wrap(rng, &earlier.unwrap(wrapped, &label)?, &label).into();
+        }
+        Ok(())
+    }
+
     /// The secret of a version of a named key.
     ///
     /// # Errors
@@ -59,6 +71,20 @@ mod tests {
         assert!(open(&NamedKey { id: key(2).id, ..named.clone() }, 0).is_err());
         named.versions.swap(0, 1);
         assert!(open(&named, 0).is_err() && open(&named, 1).is_err());
+    }
+
+    #[test]
+    fn rewrapped_versions_keep_their_secrets() {
+        let rng = Rng::from_seed(1);
+        let [earlier, own] = [1, 2].map(account_key);
+        let mut named = NamedKey { versions: Vec::new(), ..key(1) };
+        earlier.add_version(&rng, &mut named);
+        earlier.add_version(&rng, &mut named);
+        let secret = *earlier.open_version(&named, 1).expect("its own").bytes();
+
+        own.rewrap_versions(&rng, &earlier.secret, &mut named).expect("the earlier key opens them");
+
+        assert_eq!(own.open_version(&named, 1).map(|secret| *secret.bytes()), Ok(secret));
     }
 
     #[test]

@@ -7,15 +7,14 @@ use super::permanent;
 use crate::moves::{Moves, error::MoveError};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
-    encryption::{AccountKeyId, NamedKeyId},
+    encryption::NamedKeyId,
     feed::RowChange,
-    format,
-    identity::IdentityChange,
-    keys::{accounts, encryption, named_keys, tags::AccountTag},
+    format::{self, V15},
+    keys::{accounts, named_keys, tags::AccountTag},
     named_key::{KeyState, NamedKey},
+    restrictions::RestrictCommand,
     unsent,
 };
-use bulkhead_cell_limits::moves::KEY_RESCUE_TRIES;
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     call::{self, Receipt},
@@ -25,15 +24,8 @@ use bulkhead_replica::Reader;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Precedes an encoded [`Summary`] or [`Carried`].
+/// Precedes an encoded [`Carried`], or a summary, which is the key without its secrets and its policy.
 pub(super) const MARK: &[u8] = b"\0key";
-
-#[derive(Serialize, Deserialize)]
-struct Summary {
-    /// Without its secrets and its policy.
-    key: NamedKey,
-    account_key: AccountKeyId,
-}
 
 #[derive(Serialize, Deserialize)]
 struct Carried {
@@ -58,9 +50,7 @@ pub(super) fn candidates(
     let mut found = Vec::new();
     for id in ids {
         let Some(key) = wanted(view, account, id)? else { continue };
-        let key = NamedKey { versions: Vec::new(), policy: String::new(), ..key };
-        let account_key = encryption::account_key(account).get(view)?.ok_or(Refusal::KeysChanged)?.id;
-        let summary = call::encode(&Summary { key, account_key });
+        let summary = call::encode(&NamedKey { versions: Vec::new(), policy: String::new(), ..key });
         found.push(Candidate {
             name: format!("KMS key {id}"),
             is_locked: false,
@@ -70,12 +60,9 @@ pub(super) fn candidates(
     Ok(found)
 }
 
-/// Whether the serving cell needs the key. If the two cells have created different account keys, it cannot open the key, and re-encrypts the
-/// key's versions instead.
+/// Whether the serving cell needs the key.
 pub(super) fn is_lacking(view: &dyn Reader, account: AccountId, summary: &[u8]) -> Result<bool, MoveError> {
-    let Summary { key, account_key } = call::decode(summary)?;
-    let can_open = encryption::account_key(account).get(view)?.is_none_or(|own| own.id == account_key);
-    Ok(can_open && unsent::lacks_key(view, account, &key)?)
+    Ok(unsent::lacks_key(view, account, &call::decode(summary)?)?)
 }
 
 fn wanted(view: &dyn Reader, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, MoveError> {
@@ -84,7 +71,7 @@ fn wanted(view: &dyn Reader, account: AccountId, id: NamedKeyId) -> Result<Optio
 
 impl Moves {
     pub(super) async fn read_named_key(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
-        let id = call::decode::<Summary>(summary)?.key.id;
+        let id = call::decode::<NamedKey>(summary)?.id;
         let view = self.cell.index.read(self.deadline()).await?;
         let key = wanted(view.reader(), account, id)?.ok_or_else(|| permanent("the key has been deleted"))?;
 
@@ -94,24 +81,17 @@ impl Moves {
     }
 
     pub(super) async fn store_named_key(&self, account: AccountId, carried: &[u8]) -> Result<Receipt, MoveError> {
-        let Carried { key, account_key } = call::decode(carried)?;
-        let key = NamedKey { state: KeyState::Disabled, ..key };
+        if self.cell.index.replica().version() < V15 {
+            return Err(permanent("the cell cannot save KMS keys until all of its nodes are upgraded"));
+        }
+        let Carried { mut key, account_key } = call::decode(carried)?;
         let theirs = self.key.open(&account_key)?;
 
-        for _ in 0..KEY_RESCUE_TRIES {
-            let (view, own) = self.own_or_adopted(account, &theirs).await?;
-            if own.open_version(&key, 0).is_err() || !unsent::lacks_key(view.reader(), account, &key)? {
-                return Ok(Receipt::Imported(self.status(account).await?));
-            }
+        // The two cells may each have created an account key.
+        let (_, own) = self.own_or_adopted(account, &theirs).await?;
+        own.rewrap_versions(&self.cell.env.rng, &theirs, &mut key).map_err(|_| MoveError::NotAuthentic)?;
 
-            let revision = view.identities_revision(account)?;
-            let changes = vec![IdentityChange::NamedKey { id: key.id, key: Some(key.clone()) }];
-            match self.execute(Command::ChangeIdentities { account, revision, changes }).await {
-                Ok(()) => return Ok(Receipt::Imported(self.status(account).await?)),
-                Err(MoveError::Refused(Refusal::IdentitiesChanged)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(Refusal::IdentitiesChanged.into())
+        self.execute(Command::Restrict(account, RestrictCommand::SaveKey(Box::new(key)))).await?;
+        Ok(Receipt::Imported(self.status(account).await?))
     }
 }

@@ -15,10 +15,11 @@ mod webhooks;
 
 use super::{Decision, accounts, draft::Draft, identities, moves, queues, rewind, timers};
 use crate::{
-    command::Done,
+    command::{Done, Refusal},
     copy, date, format,
     identity::UserKey,
     keys,
+    named_key::{KeyState, NamedKey},
     queue::Queue,
     residence,
     restrictions::{
@@ -27,6 +28,7 @@ use crate::{
         guards, predecessors, requests, revocations, texts, withdrawals,
     },
     rewind::RewindCommand,
+    unsent,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -88,6 +90,10 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: RestrictCo
             objects::record_copy(draft, account, &source, &destination)?;
         }
         RestrictCommand::RecordRetagging { bucket } => objects::impose(draft, account, bucket, ItemKind::ObjectTags)?,
+        RestrictCommand::SaveKey(key) if matches!(presence, Presence::Serving { .. }) => {
+            save_key(draft, account, *key)?
+        }
+        RestrictCommand::SaveKey(_) => return Err(Refusal::Presence(presence).into()),
         RestrictCommand::Confirm { bucket, restores_access } => {
             confirm(draft, account, bucket.as_deref(), restores_access)?;
         }
@@ -229,6 +235,20 @@ pub(super) fn inherit_denials(
     let mut filter = Filter::new(&denials);
     filter.is_late = true;
 
+    let row = ItemRow::of(draft, account, item)?;
+    restrict_rows(draft, row.as_slice(), filter)
+}
+
+/// The key is disabled, because the tenant could not restrict it while it was missing.
+fn save_key(draft: &mut Draft<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
+    if !unsent::lacks_key(draft.view(), account, &key)? {
+        return Ok(());
+    }
+    let item = Item::new(ItemKind::KmsKey, key.id.0);
+    draft.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
+    identities::next_revision(draft, account)?;
+
+    let filter = filter_for(draft, account, &restrictions::of(draft.view(), account)?)?;
     let row = ItemRow::of(draft, account, item)?;
     restrict_rows(draft, row.as_slice(), filter)
 }

@@ -49,7 +49,11 @@ impl Source {
     pub fn of(command: &Command) -> Self {
         if let Command::Undo(UndoCommand::Rewind { account, .. }) = command {
             Self::Rewind(*account)
-        } else if let Command::Restrict(_, RestrictCommand::Merge(_) | RestrictCommand::Activate { .. }) = command {
+        } else if let Command::Restrict(
+            _,
+            RestrictCommand::Merge(_) | RestrictCommand::Activate { .. } | RestrictCommand::SaveKey(_),
+        ) = command
+        {
             Self::Directory
         } else if let Command::Move(_) | Command::DeleteAccount { .. } = command {
             Self::Transfer
@@ -348,7 +352,8 @@ fn assume_widest_access(before: &mut Filter, after: &Filter, may_have_set_all: b
         !is_log_prefix && kinds.iter().any(|kind| attributes::key(subject, kind).is_some())
     };
     before.seen.retain(|subject| {
-        !matches!(subject, Subject::Denial { .. }) || is_attribute(subject) || !after.seen.contains(subject)
+        let may_be_restated = !is_attribute(subject) && !grants::is_key_deletion(subject);
+        !(matches!(subject, Subject::Denial { .. }) && may_be_restated && after.seen.contains(subject))
     });
 
     before.seen.extend(widest);
