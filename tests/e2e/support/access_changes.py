@@ -15,7 +15,7 @@ ACTIONS = {
     "identity": ["*", "s3:*", "s3:Get*", ["s3:GetObject", "s3:ListBucket"], "sqs:*", ["kms:*", "sts:*"], "iam:Get*"],
     "bucket": ["s3:*", "s3:Get*", "s3:GetObject", ["s3:GetObject", "s3:ListBucket"]],
     "queue": ["sqs:*", "sqs:Get*", ["sqs:GetQueueAttributes", "sqs:ListQueueTags"], "sqs:ListQueueTags"],
-    "key": ["kms:DescribeKey", "kms:Encrypt", ["kms:DescribeKey", "kms:Encrypt"]],
+    "key": [["kms:DescribeKey", "kms:ListResourceTags"], "kms:DescribeKey", "kms:ListResourceTags"],
     "trust": ["sts:AssumeRole", "sts:*"],
 }
 RESOURCES = {

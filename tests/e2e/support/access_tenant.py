@@ -244,7 +244,7 @@ class Tenant:
             "queue attributes": json_request("sqs", "AmazonSQS.GetQueueAttributes", queue),
             "queue tags": json_request("sqs", "AmazonSQS.ListQueueTags", queue),
             "describe key": json_request("kms", "TrentService.DescribeKey", {"KeyId": self.key}),
-            "encrypt": json_request("kms", "TrentService.Encrypt", {"KeyId": self.key, "Plaintext": "eA=="}),
+            "key tags": json_request("kms", "TrentService.ListResourceTags", {"KeyId": self.key}),
             "get role": query_request("iam", Action="GetRole", RoleName="role"),
             "assume": query_request("sts", Action="AssumeRole", RoleArn=self.role_arn, RoleSessionName="job"),
         }
