@@ -8,6 +8,7 @@ use crate::{
     list::lockable::{self, Place},
     record::BucketId,
     replication::{Selected, Status},
+    restrictions::{self, replication_history::History},
     version::VersionId,
     view::IndexView,
 };
@@ -79,12 +80,13 @@ pub fn plan<R: Reader>(
     // The summary lacks the deliveries from before format 15.
     let oldest = deliveries.oldest_delivered_since(since).map_or(since, |oldest| oldest.min(since));
 
+    let record = restrictions::of(view.reader(), account)?;
     let mut sources = BTreeMap::new();
-    for (_, bucket) in copy::buckets(view.reader(), account)? {
+    for (name, bucket) in copy::buckets(view.reader(), account)? {
         if let Some(replication) = keys::buckets::replication(bucket.id).get(view.reader())?
             && replication.rules.iter().any(|rule| rule.destination.bucket == destination)
         {
-            sources.insert(bucket.id, replication);
+            sources.insert(bucket.id, History::new(&record, &name, replication));
         }
     }
 
@@ -105,7 +107,10 @@ pub fn plan<R: Reader>(
             };
             if status == Some(Status::Completed)
                 && version.written() >= oldest
-                && sources[&bucket].destinations(selected).iter().any(|to| to.bucket == destination)
+                && sources[&bucket]
+                    .original_destinations(selected, version.written())
+                    .iter()
+                    .any(|to| to.bucket == destination)
             {
                 versions.push((bucket, key.to_owned(), version));
             }

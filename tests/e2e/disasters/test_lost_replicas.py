@@ -7,10 +7,10 @@ from support.disasters import (
     write_off,
 )
 from support.errors import outcome
-from support.fleet import read, wait
+from support.fleet import one_cell, read, wait
 from support.identities import accounts_in_two_cells
 from support.policies import allow, policy
-from support.unsent import fail_over_without
+from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without, merge
 
 
 def replicate_to(source, destination):
@@ -77,3 +77,59 @@ def test_replicas_that_a_restored_destination_lacks_are_sent_again(fleet):
 
     wait("the second delivery", lambda: read(destination.s3, "mirror", "k") == b"body")
     wait("the delete marker again", lambda: read(destination.s3, "mirror", "deleted") == "NoSuchKey")
+
+
+def set_rules(source, **statuses):
+    configuration = source.s3.get_bucket_replication(Bucket="data")["ReplicationConfiguration"]
+    template = configuration["Rules"][0]
+    configuration["Rules"] = [
+        template | {"ID": name, "Priority": number, "Status": status, "Destination": {"Bucket": f"arn:aws:s3:::{name}"}}
+        for number, (name, status) in enumerate(statuses.items())
+    ]
+    source.s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=configuration)
+
+
+def wait_for_replication(source, *keys):
+    for key in keys:
+        wait(key, lambda key=key: source.s3.head_object(Bucket="data", Key=key).get("ReplicationStatus") != "PENDING")
+
+
+@pytest.mark.release
+def test_versions_are_sent_again_only_to_their_own_destinations(fleet):
+    source, destination = replicating_accounts(fleet)
+    source.bucket("own", versions=True)
+    back_up(fleet, destination)
+    for key, statuses in [("early", {"mirror": "Enabled"}), ("secret", {"mirror": "Disabled", "own": "Enabled"})]:
+        set_rules(source, **statuses)
+        source.s3.put_object(Bucket="data", Key=key, Body=b"body")
+        wait_for_replication(source, key)
+    set_rules(source, mirror="Enabled", own="Enabled")
+
+    write_off(fleet, destination.cell())
+    fleet.run("backup", "restore", destination.id, "--yes")
+
+    wait("the lost replica", lambda: read(destination.s3, "mirror", "early") == b"body")
+    wait_for_replication(source, "early", "secret")
+    assert [read(destination.s3, "mirror", "secret"), read(source.s3, "own", "early")] == ["NoSuchKey"] * 2
+
+
+@pytest.mark.release
+@one_cell
+def test_merged_version_is_replicated_only_if_its_rule_was_enabled(fleet, account):
+    replicate_to(account, account)
+    fleet.standby(account)
+
+    def write():
+        account.s3.put_object(Bucket="data", Key="early", Body=b"body")
+        set_rules(account, mirror="Disabled")
+        account.s3.put_object(Bucket="data", Key="secret", Body=b"body")
+
+    fail_over_unnoticed(fleet, account, write)
+    bring_back_first_cell(fleet)
+    set_rules(account, mirror="Enabled")
+    fleet.run("account", "timers", account.id, "--confirm")
+
+    assert merge(fleet, account) == {}
+
+    wait_for_replication(account, "early", "secret")
+    assert [read(account.s3, "mirror", key) for key in ("early", "secret")] == [b"body", "NoSuchKey"]

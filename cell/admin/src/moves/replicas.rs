@@ -8,8 +8,8 @@ use bulkhead_cell_index::{
     history::{self, Found},
     keys::{self, replication as queues, within},
     record::{BlobId, Bucket, BucketId, Layout, Object},
-    replication::{self, Destination, Received, Replication, ReplicationCommand, Selected, Settlement, Status},
-    restrictions::{self, ItemKind},
+    replication::{self, Destination, Received, ReplicationCommand, Selected, Settlement, Status},
+    restrictions::{self, ItemKind, replication_history::History},
     version::{VersionId, VersionName},
     view::IndexView,
 };
@@ -59,7 +59,7 @@ struct Source {
     view: IndexView,
     name: String,
     bucket: Bucket,
-    rules: Option<Replication>,
+    rules: Option<History>,
 }
 
 /// The queues of the accounts that the cell serves.
@@ -144,7 +144,9 @@ impl Moves {
         if !may_send(self.cell.index.gate(), &view, queue)? {
             return Ok(Vec::new());
         }
+        let record = restrictions::of(view.reader(), queue.account)?;
         let rules = keys::buckets::replication(id).get(view.reader())?;
+        let rules = rules.map(|present| History::new(&record, &state.name, present));
         let source = Source { view, name: state.name, bucket, rules };
         let (mut all, mut bytes) = (Vec::new(), 0);
         for place in places {
@@ -170,9 +172,10 @@ impl Moves {
         object: Option<Object>,
     ) -> Result<Vec<(String, Bytes)>, MoveError> {
         let selected = object.as_ref().map_or(Selected::Marker { key: &key }, |object| Selected::object(&key, object));
-        let destinations = rules.as_ref().map(|rules| rules.destinations(selected)).unwrap_or_default();
+        let destinations =
+            rules.as_ref().map(|rules| rules.destinations(selected, version.written())).unwrap_or_default();
         let Some(rules) = rules.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
-        let role = Role::assume(&self.cell, view, (name, bucket), &rules.role)?;
+        let role = Role::assume(&self.cell, view, (name, bucket), &rules.present.role)?;
         let mut sent = None;
         if let Some(mut object) = object {
             let caller = role.caller(&self.cell, bucket.owner)?;

@@ -9,6 +9,7 @@ pub(crate) mod grants;
 pub mod guards;
 mod inherited;
 pub(crate) mod predecessors;
+pub mod replication_history;
 pub mod requests;
 pub(crate) mod revocations;
 mod rules;

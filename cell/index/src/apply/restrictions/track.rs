@@ -25,7 +25,7 @@ use crate::{
         self, Item, ItemKind, Paused, RestrictCommand, Withdrawn,
         attributes::{self, LATEST_VALUE, OF_PRINCIPAL, OF_RESOURCE, SESSION_DURATION},
         grants::{self, DENY_ALL, Filter},
-        requests, revocations, texts, withdrawals,
+        replication_history, requests, revocations, texts, withdrawals,
     },
     undo::UndoCommand,
 };
@@ -104,7 +104,7 @@ pub fn run(draft: &mut Draft<'_>, source: Source) -> Result<(), StoreError> {
         let own = rows.iter().filter(|row| row.account == account);
         let mut changed = changed_grants(draft, account, own.clone(), source)?;
         changed.extend(deleted_identities(draft, own.clone())?);
-        changed.extend(ended_replication(draft, own.clone())?);
+        changed.extend(changed_replication(draft, own.clone())?);
         let is_inherited = own.clone().any(|row| matches!(row.item.kind, ItemKind::Group | ItemKind::Policy));
         if source == Source::Request
             && is_inherited
@@ -415,23 +415,27 @@ fn deleted_identities<'r>(
     Ok(changes)
 }
 
-/// A late change of tags must also reach the replicas that a removed rule has made.
-fn ended_replication<'r>(
+/// Records the history of the replication rules. A late change of tags must also reach the replicas that a removed rule
+/// has made.
+fn changed_replication<'r>(
     draft: &Draft<'_>,
     rows: impl Iterator<Item = &'r ItemRow>,
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
-    let mut changes = Vec::new();
+    let mut subjects = Vec::new();
     for ItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ItemKind::Replication) {
-        if let Some(old) = draft.stored(*family, key)?
+        let source = buckets::name(&item.name)?;
+        let before: Option<Replication> = draft.stored(*family, key)?.as_deref().map(format::decode).transpose()?;
+        let after: Option<Replication> = draft.now(*family, key)?.as_deref().map(format::decode).transpose()?;
+        subjects.extend(replication_history::entry(&source, before.as_ref(), after.as_ref(), draft.time()));
+
+        if let Some(Replication { rules, .. }) = before
             && restrictions::lacks_changes(draft.view(), *account)?
             && let Some(epoch) = restrictions::recording_epoch(draft.view(), *account)?
         {
-            let source = buckets::name(&item.name)?;
-            let rules = format::decode::<Replication>(&old)?.rules;
-            changes.extend(rules.iter().map(|rule| (Subject::copy(&source, &rule.destination.bucket, epoch), true)));
+            subjects.extend(rules.iter().map(|rule| Subject::copy(&source, &rule.destination.bucket, epoch)));
         }
     }
-    Ok(changes)
+    Ok(subjects.into_iter().map(|subject| (subject, true)).collect())
 }
 
 /// The denials that identities have gained or lost through a group or a managed policy.

@@ -1,0 +1,149 @@
+//! Records when a bucket's replication rules were added and removed. A version that a recovery sends late, or sends
+//! again, must not reach a destination that it was not written for.
+
+use super::grants::digest;
+use crate::{
+    lifecycle::Filter,
+    replication::{Destination, Replication, Rule, Selected},
+};
+use bulkhead_model::{
+    Timestamp,
+    restrictions::{Restrictions, Subject},
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The part of an enabled rule that decides which versions it selects.
+#[derive(Clone, Serialize, Deserialize)]
+struct Selection {
+    destination: String,
+    filter: Filter,
+    has_markers: bool,
+    has_named_keys: bool,
+}
+
+impl Selection {
+    fn of(rule: &Rule) -> Self {
+        Self {
+            destination: rule.destination.bucket.clone(),
+            filter: rule.filter.clone(),
+            has_markers: rule.markers != Some(false),
+            has_named_keys: rule.named_keys == Some(true),
+        }
+    }
+
+    fn selects(&self, version: Selected<'_>) -> bool {
+        match version {
+            Selected::Object { subject, has_named_key } => {
+                self.filter.selects(&subject) && (self.has_named_keys || !has_named_key)
+            }
+            Selected::Marker { key } => self.has_markers && !self.filter.needs_object() && self.filter.selects_key(key),
+        }
+    }
+}
+
+/// The text of an entry: the time, the digests of the added rules, and the removed rules.
+#[derive(Serialize, Deserialize)]
+struct Change(Timestamp, Vec<String>, Vec<Selection>);
+
+fn scope(bucket: &str) -> String {
+    format!("replication history of {bucket}")
+}
+
+fn by_digest(replication: Option<&Replication>) -> BTreeMap<String, Selection> {
+    let enabled = replication.into_iter().flat_map(|all| &all.rules).filter(|rule| rule.is_enabled);
+    enabled.map(Selection::of).map(|selection| (digest(&selection), selection)).collect()
+}
+
+/// The entry for a change of a bucket's configuration. `None` if the same versions are selected as before.
+pub(crate) fn entry(
+    bucket: &str,
+    before: Option<&Replication>,
+    after: Option<&Replication>,
+    now: Timestamp,
+) -> Option<Subject> {
+    let mut removed = by_digest(before);
+    let mut added = Vec::from_iter(by_digest(after).into_keys());
+    added.retain(|digest| removed.remove(digest).is_none());
+    if added.is_empty() && removed.is_empty() {
+        return None;
+    }
+
+    let change = Change(now, added, removed.into_values().collect());
+    Some(Subject::Denial { scope: scope(bucket), what: serde_json::to_string(&change).expect("plain data") })
+}
+
+/// A rule that a bucket has or once had.
+struct KnownRule {
+    selection: Selection,
+    is_present: bool,
+    /// When it was added (true) or removed, in ascending order.
+    changes: Vec<(Timestamp, bool)>,
+}
+
+impl KnownRule {
+    fn applied_at(&self, time: Timestamp) -> bool {
+        // A recovery can bring a rule back together with its deleted bucket.
+        if self.is_present && self.changes.last().is_none_or(|(_, is_added)| !is_added) {
+            return true;
+        }
+        match self.changes.iter().rfind(|(at, _)| *at <= time) {
+            Some((_, is_added)) => *is_added,
+            None => self.changes.first().is_some_and(|(_, is_added)| !is_added),
+        }
+    }
+}
+
+/// The present and the earlier rules of a bucket.
+pub struct History {
+    pub present: Replication,
+    rules: Vec<KnownRule>,
+}
+
+impl History {
+    pub fn new(record: &Restrictions, bucket: &str, present: Replication) -> Self {
+        let own_scope = scope(bucket);
+        let mut selections = BTreeMap::new();
+        let mut changes = BTreeMap::<_, Vec<_>>::new();
+        for subject in record.imposed() {
+            if let Subject::Denial { scope, what } = subject
+                && *scope == own_scope
+                && let Ok(Change(at, added, removed)) = serde_json::from_str(what)
+            {
+                added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((at, true)));
+                for selection in removed {
+                    changes.entry(digest(&selection)).or_default().push((at, false));
+                    selections.insert(digest(&selection), (selection, false));
+                }
+            }
+        }
+        selections.extend(by_digest(Some(&present)).into_iter().map(|(digest, selection)| (digest, (selection, true))));
+
+        let known = |(digest, (selection, is_present))| {
+            let mut changes = changes.remove(&digest).unwrap_or_default();
+            changes.sort_unstable();
+            KnownRule { selection, is_present, changes }
+        };
+        Self { present, rules: selections.into_iter().map(known).collect() }
+    }
+
+    /// The present destinations of a version that also were its destinations when it was written.
+    pub fn original_destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
+        let original = Vec::from_iter(self.buckets_at(version, written));
+        let mut destinations = self.present.destinations(version);
+        destinations.retain(|destination| original.contains(&&destination.bucket));
+        destinations
+    }
+
+    /// Where a waiting version goes. If the tenant has replaced all of its destinations, it goes to the new ones.
+    pub fn destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
+        let original = self.original_destinations(version, written);
+        let are_replaced = original.is_empty() && self.buckets_at(version, written).next().is_some();
+        if are_replaced { self.present.destinations(version) } else { original }
+    }
+
+    fn buckets_at(&self, version: Selected<'_>, time: Timestamp) -> impl Iterator<Item = &String> {
+        let matching = self.rules.iter().filter(move |rule| rule.selection.selects(version) && rule.applied_at(time));
+        matching.map(|rule| &rule.selection.destination)
+    }
+}
