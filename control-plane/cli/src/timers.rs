@@ -214,8 +214,8 @@ fn access_text(all: &[Listed], names: &Names, account: &str, confirm: &str) -> S
     if let Some(table) = resources(all, names, |timers| &timers.late_revocations) {
         text.push_str(&format!(
             "These credentials kept their access for a while after it was withdrawn, or were created or enabled meanwhile:\n{table}\
-             Look for keys, permissions and subscriptions that they have created with `bulkhead audit --account {account} \
-             --requests`, then run `{confirm}`.\n"
+             Any keys and permissions that they have created are still in effect. Find those and their subscriptions \
+             with `bulkhead audit --account {account} --requests`, then run `{confirm}`.\n"
         ));
     }
     text

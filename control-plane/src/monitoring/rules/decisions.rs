@@ -13,8 +13,9 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
         warning(
             Kind::OperationStuck,
             &format!("paused rules of account {account}"),
-            "deletions, deliveries, withdrawn permissions or outdated protection came back from an earlier state",
-            "the rules and permissions have no effect until an operator has reviewed them",
+            "a recovery has paused deletions, deliveries or permissions, or a revocation has arrived late",
+            "paused rules and permissions have no effect until they are reviewed; any access that revoked credentials \
+             have granted is still in effect",
             format!("bulkhead account timers {account}"),
         )
     });
