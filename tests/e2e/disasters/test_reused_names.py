@@ -101,15 +101,17 @@ def test_rewind_does_not_put_a_user_back_into_the_earlier_group_of_a_name(fleet,
     assert outcome(user.s3.list_buckets) == DENIED
 
 
-def test_tag_of_a_new_queue_does_not_open_the_messages_of_the_old_one(fleet, account):
+@pytest.mark.parametrize("successors", [1, 2])
+def test_tag_of_a_new_queue_does_not_open_the_messages_of_the_old_one(fleet, account, successors):
     sqs = account.client("sqs")
     user = create_user(account, "app", policy(allow(Condition={"StringEquals": {"aws:ResourceTag/class": "open"}})))
     url = sqs.create_queue(QueueName="jobs", tags={"class": "open"})["QueueUrl"]
 
     def change():
         sqs.tag_queue(QueueUrl=url, Tags={"class": "closed"})
-        sqs.delete_queue(QueueUrl=url)
-        sqs.create_queue(QueueName="jobs", tags={"class": "open"})
+        for _ in range(successors):
+            sqs.delete_queue(QueueUrl=url)
+            sqs.create_queue(QueueName="jobs", tags={"class": "open"})
 
     lose(fleet, account, change)
 
@@ -192,3 +194,23 @@ def test_queue_keeps_the_grant_that_all_of_its_successors_had(fleet, account):
     lose(fleet, account, lambda: [(sqs.delete_queue(QueueUrl=url), create(action)) for action in ("sqs:ReceiveMessage", "sqs:*")])
 
     assert outcome(user.client("sqs").receive_message, QueueUrl=url) == OK
+
+
+def test_grant_of_later_queues_does_not_open_the_messages_of_the_first(fleet, account):
+    sqs = account.client("sqs")
+    user = create_user(account, "app")
+
+    def grant(action):
+        return {"Policy": policy(allow(action, Principal={"AWS": f"arn:aws:iam::{account.id}:user/app"}))}
+
+    url = sqs.create_queue(QueueName="jobs", Attributes=grant("sqs:*"))["QueueUrl"]
+
+    def change():
+        sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
+        for _ in range(2):
+            sqs.delete_queue(QueueUrl=url)
+            sqs.create_queue(QueueName="jobs", Attributes=grant("sqs:ReceiveMessage"))
+
+    lose(fleet, account, change)
+
+    assert outcome(user.client("sqs").receive_message, QueueUrl=url) == DENIED

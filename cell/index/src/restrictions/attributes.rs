@@ -2,7 +2,7 @@
 //!
 //! Their entries have the text `KEY=VALUE`, where `KEY` is the end of the condition key.
 
-use super::statements::ANY;
+use super::{predecessors, statements::ANY};
 use crate::identity::Identity;
 use bulkhead_model::{
     Timestamp,
@@ -94,6 +94,9 @@ pub fn last_changes(record: &Restrictions, values: &[Subject]) -> Vec<Option<Tim
 /// The scope and the name of an attribute that has one value at a time.
 fn single_valued(subject: &Subject) -> Option<(&str, &str)> {
     let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return None };
+    if predecessors::is_copied(scope) {
+        return None;
+    }
     if scope.ends_with(LATEST_VALUE) {
         return Some((scope, ""));
     }

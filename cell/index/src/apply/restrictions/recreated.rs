@@ -47,10 +47,12 @@ pub(super) fn withdraw(
     new: &str,
 ) -> Result<Vec<(Subject, bool)>, StoreError> {
     let mut changes = Vec::new();
-    for subject in restrictions::of(draft.view(), account)?.imposed() {
+    let record = restrictions::of(draft.view(), account)?;
+    for subject in record.imposed() {
         if subject.scope() == Some(&format!("{new} sources")) {
             changes.push((subject.clone(), false));
         } else if let Some(copy) = predecessors::copy(subject, new).filter(|_| !new.starts_with("topic "))
+            && !predecessors::is_new_exception(&record, &copy)
             && let Some(original) = draft.get(&keys::restrictions::entry(account, subject))?
         {
             draft.put(keys::restrictions::entry(account, &copy), &StoredRestriction { subject: copy, ..original });
