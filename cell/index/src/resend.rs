@@ -12,7 +12,7 @@ use crate::{
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{DELIVERY_PERIODS_MAX, RESEND_CLOCK_MARGIN, RESEND_VERSIONS_PER_CALL};
+use bulkhead_cell_limits::moves::{CLOCK_MARGIN, DELIVERY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL};
 use bulkhead_model::{AccountId, Timestamp, api::cell::ResendReplicas};
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ pub fn plan<R: Reader>(
     let deliveries = keys::restrictions::deliveries(account, &destination).get(view.reader())?.unwrap_or_default();
     losses.retain(|loss| loss.at > deliveries.resent_until);
     let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
-    let since = since.minus(RESEND_CLOCK_MARGIN);
+    let since = since.minus(CLOCK_MARGIN);
     // The summary lacks the deliveries from before format 15.
     let oldest = deliveries.oldest_delivered_since(since).map_or(since, |oldest| oldest.min(since));
 

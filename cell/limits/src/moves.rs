@@ -97,5 +97,5 @@ const _: () = assert!(CHUNK_BYTES_MAX as usize + (1 << 20) <= bulkhead_moves::li
 pub const DELIVERY_PERIODS_MAX: usize = 64;
 /// The versions that one call examines for lost replicas. With their keys, they must fit into a command.
 pub const RESEND_VERSIONS_PER_CALL: usize = 500;
-/// More than the clocks of a source and its destination differ.
-pub const RESEND_CLOCK_MARGIN: Duration = Duration::from_secs(60);
+/// More than the clocks of two cells differ.
+pub const CLOCK_MARGIN: Duration = Duration::from_secs(60);

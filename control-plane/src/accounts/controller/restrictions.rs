@@ -86,7 +86,7 @@ async fn collect_all(
 ) -> Result<(), DirectoryError> {
     for account in accounts {
         let known = read::restrictions(&cx.directory.local_view(), Some(account))?;
-        match collect(&cx.directory, &cx.cells, account, &cell).await {
+        match collect(&cx.directory, &cx.cells, account, &cell, false).await {
             Ok(()) => drop(delivered.lock().insert(account, known)),
             Err(error) => {
                 tracing::warn!(%account, %cell, %error, "cannot collect the account's restrictions; will retry");

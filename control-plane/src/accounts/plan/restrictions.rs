@@ -8,7 +8,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
-    restrictions::{Restrictions, Subject},
+    restrictions::{Entry, Restrictions, Subject},
     tombstone::{Deleted, Tombstone},
 };
 
@@ -91,8 +91,27 @@ pub async fn synchronize(
     Ok(())
 }
 
+/// The entries of another cell that the account's own cell has neither `applied` nor room for. A deposed cell that was
+/// cut off may have imposed some after the failover, and those count as imposed just before it.
+fn dropped(held: &Restrictions, applied: &Restrictions, is_deposed: bool) -> Restrictions {
+    let losses = applied.entries().filter(|(subject, _)| matches!(subject, Subject::LostReplicas(_)));
+    let last_loss = losses.map(|(_, entry)| entry.imposed).max().filter(|_| is_deposed);
+
+    let backdated = held.entries().map(|(subject, entry)| {
+        let imposed = last_loss.map_or(entry.imposed, |loss| loss.min(entry.imposed));
+        (subject.clone(), Entry { imposed, ..*entry })
+    });
+    Restrictions::from(Vec::from_iter(backdated)).unknown_to(applied)
+}
+
 /// Saves the restrictions that any cell has of an account, and passes them on to the account's own cell.
-pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, cell: &CellId) -> Result<(), CellError> {
+pub async fn collect(
+    directory: &Directory,
+    cells: &Cells,
+    account: AccountId,
+    cell: &CellId,
+    is_deposed: bool,
+) -> Result<(), CellError> {
     let held = cells.restrictions(cell, account).await?;
     let merged = import(directory, account, Some(cell), &held).await?;
     let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
@@ -105,7 +124,7 @@ pub async fn collect(directory: &Directory, cells: &Cells, account: AccountId, c
         }
 
         // A full record drops old entries, but the account's rows must still comply with them.
-        let dropped = held.unknown_to(&applied);
+        let dropped = dropped(&held, &applied, is_deposed);
         if !dropped.is_empty() {
             cells.merge_restrictions(&record.cell, account, &dropped).await?;
         }
@@ -189,4 +208,22 @@ pub async fn record_rescue(
         import(directory, account, None, &lifted).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocation_after_the_failover_applies_although_the_record_is_full() {
+        let revocation = Subject::RoleSessions("role".into());
+        let mut held = Restrictions::default();
+        held.impose(revocation.clone(), Timestamp(30));
+        let mut applied = Restrictions::default();
+        applied.impose(Subject::LostReplicas(Timestamp(10)), Timestamp(20));
+        applied.impose(Subject::Forgotten, Timestamp(40));
+
+        assert!(dropped(&held, &applied, false).is_empty(), "a standby has it from the account's cell");
+        assert_eq!(dropped(&held, &applied, true).unknown_to(&applied).is_imposed(&revocation), Some(true));
+    }
 }

@@ -14,12 +14,13 @@ use crate::{
         texts, withdrawals,
     },
 };
+use bulkhead_cell_limits::moves::CLOCK_MARGIN;
 use bulkhead_model::{
-    AccountId,
+    AccountId, Timestamp,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::StoreError;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 /// Precedes `KIND/NAME` in the scope of the entry that holds the id of an identity.
 const ID_OF: &str = "id of ";
@@ -65,7 +66,7 @@ pub(super) fn translate(
             let renaming =
                 Subject::Denial { scope: format!("{}{OF_PRINCIPAL}", own.id), what: format!("{NAME}{}", own.name) };
             let named = all.get(&renaming).map_or(own.created, |renaming| renaming.imposed);
-            if gaps.iter().any(|gap| gap.contains(&named) && *gap.end() <= entry.imposed) {
+            if gaps.iter().any(|gap| is_overridden(gap, named, entry.imposed)) {
                 ids.insert(id, own.id);
             }
         }
@@ -87,6 +88,12 @@ pub(super) fn translate(
     Ok(changes.into_iter().map(|(subject, _)| subject).collect())
 }
 
+/// Whether an identity got its name in the gap, and the revocation came after it. Each time is from another clock.
+fn is_overridden(gap: &RangeInclusive<Timestamp>, named: Timestamp, revoked: Timestamp) -> bool {
+    let is_in_gap = gap.start().minus(CLOCK_MARGIN) <= named && named <= *gap.end();
+    is_in_gap && gap.end().minus(CLOCK_MARGIN) <= revoked
+}
+
 /// The kind, name and id of each identity that the subject names. In a statement, a principal's id follows its ARN.
 fn named_identities(subject: &Subject, account: AccountId) -> Vec<(IdentityKind, &str, &str)> {
     let (Subject::Grant { scope, what } | Subject::Denial { scope, what }) = subject else { return Vec::new() };
@@ -103,4 +110,17 @@ fn named_identities(subject: &Subject, account: AccountId) -> Vec<(IdentityKind,
             Some((kind, resource.rsplit_once('/')?.1, id))
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocation_overrides_an_unsent_identity_although_the_clocks_differ() {
+        let gap = Timestamp(100_000)..=Timestamp(200_000);
+
+        assert!(is_overridden(&gap, Timestamp(99_000), Timestamp(199_000)));
+        assert!(!is_overridden(&gap, Timestamp(1_000), Timestamp(300_000)), "both cells had the identity");
+    }
 }

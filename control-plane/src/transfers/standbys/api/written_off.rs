@@ -31,7 +31,7 @@ pub(super) async fn add_standby(cx: &Context, account: AccountId, to: Option<Cel
             format!("cell {} has not fenced the account; see `bulkhead health`", source.cell),
         ));
     };
-    restrictions::collect(&cx.directory, &cx.cells, account, &source.cell).await?;
+    restrictions::collect(&cx.directory, &cx.cells, account, &source.cell, true).await?;
 
     let holdings: Holdings = source.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
     let view = cx.directory.view().await?;

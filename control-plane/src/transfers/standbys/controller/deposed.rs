@@ -71,7 +71,7 @@ pub(super) async fn depose(
             None => None,
         };
         // This needs the account's cell, whereas the list above allows a failover back to the old one.
-        restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell).await.map_err(transient)?;
+        restrictions::collect(&cx.directory, &cx.cells, old.account, &old.cell, is_fenced).await.map_err(transient)?;
         if is_on_hold {
             return Err(transient(ON_HOLD));
         }
