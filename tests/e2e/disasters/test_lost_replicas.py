@@ -10,7 +10,12 @@ from support.errors import outcome
 from support.fleet import one_cell, read, wait
 from support.identities import accounts_in_two_cells
 from support.policies import allow, policy
-from support.unsent import bring_back_first_cell, fail_over_unnoticed, fail_over_without, merge
+from support.unsent import (
+    bring_back_first_cell,
+    fail_over_unnoticed,
+    fail_over_without,
+    merge,
+)
 
 
 def replicate_to(source, destination):

@@ -18,7 +18,12 @@ from support.disasters import (
 )
 from support.errors import DENIED, outcome
 from support.fleet import FAR, Account, moment, one_cell, read, wait
-from support.identities import accounts_in_two_cells, create_user, wait_for_setting, with_key
+from support.identities import (
+    accounts_in_two_cells,
+    create_user,
+    wait_for_setting,
+    with_key,
+)
 from support.outside import Outside
 from support.policies import allow, policy
 from support.unsent import fail_over

@@ -10,7 +10,15 @@ import random
 import pytest
 from support.access_changes import Changes
 from support.access_tenant import Tenant
-from support.disasters import back_up, fetch_restrictions, lose_majority, rewind_target, stop_third_node, wait_for_log, write_off
+from support.disasters import (
+    back_up,
+    fetch_restrictions,
+    lose_majority,
+    rewind_target,
+    stop_third_node,
+    wait_for_log,
+    write_off,
+)
 from support.fleet import one_cell, wait
 from support.unsent import fail_over
 
