@@ -13,6 +13,9 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Of larger configurations only the destinations are recorded, so that they do not displace revocations.
+const RULES_BYTES_MAX: usize = 4 << 10;
+
 /// The part of an enabled rule that decides which versions it selects.
 #[derive(Clone, Serialize, Deserialize)]
 struct Selection {
@@ -30,6 +33,10 @@ impl Selection {
             has_markers: rule.markers != Some(false),
             has_named_keys: rule.named_keys == Some(true),
         }
+    }
+
+    fn widened(self) -> Self {
+        Self { destination: self.destination, filter: Filter::default(), has_markers: true, has_named_keys: true }
     }
 
     fn selects(&self, version: Selected<'_>) -> bool {
@@ -52,7 +59,12 @@ fn scope(bucket: &str) -> String {
 
 fn by_digest(replication: Option<&Replication>) -> BTreeMap<String, Selection> {
     let enabled = replication.into_iter().flat_map(|all| &all.rules).filter(|rule| rule.is_enabled);
-    enabled.map(Selection::of).map(|selection| (digest(&selection), selection)).collect()
+    let mut selections = Vec::from_iter(enabled.map(Selection::of));
+
+    if serde_json::to_string(&selections).expect("plain data").len() > RULES_BYTES_MAX {
+        selections = selections.into_iter().map(Selection::widened).collect();
+    }
+    selections.into_iter().map(|selection| (digest(&selection), selection)).collect()
 }
 
 /// The entry for a change of a bucket's configuration. `None` if the same versions are selected as before.
@@ -83,14 +95,11 @@ struct KnownRule {
 
 impl KnownRule {
     fn applied_at(&self, time: Timestamp) -> bool {
-        // A recovery can bring a rule back together with its deleted bucket.
-        if self.is_present && self.changes.last().is_none_or(|(_, is_added)| !is_added) {
-            return true;
-        }
-        match self.changes.iter().rfind(|(at, _)| *at <= time) {
-            Some((_, is_added)) => *is_added,
-            None => self.changes.first().is_some_and(|(_, is_added)| !is_added),
-        }
+        let (earlier, later) = self.changes.split_at(self.changes.partition_point(|(at, _)| *at <= time));
+        let was_added = earlier.last().is_some_and(|(_, is_added)| *is_added);
+
+        // A recovery can bring a rule back without recording that.
+        was_added || later.first().map_or(self.is_present, |(_, is_added)| !is_added)
     }
 }
 
@@ -129,21 +138,63 @@ impl History {
 
     /// The present destinations of a version that also were its destinations when it was written.
     pub fn original_destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
-        let original = Vec::from_iter(self.buckets_at(version, written));
+        let matching = self.rules.iter().filter(|rule| rule.selection.selects(version) && rule.applied_at(written));
+        let original = Vec::from_iter(matching.map(|rule| &rule.selection.destination));
+
         let mut destinations = self.present.destinations(version);
         destinations.retain(|destination| original.contains(&&destination.bucket));
         destinations
     }
 
-    /// Where a waiting version goes. If the tenant has replaced all of its destinations, it goes to the new ones.
+    /// Where a waiting version goes. If none of its own destinations is left, it goes to the new ones.
     pub fn destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
         let original = self.original_destinations(version, written);
-        let are_replaced = original.is_empty() && self.buckets_at(version, written).next().is_some();
-        if are_replaced { self.present.destinations(version) } else { original }
+        if original.is_empty() { self.present.destinations(version) } else { original }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules(prefixes: impl IntoIterator<Item = impl ToString>) -> Replication {
+        let rule = |prefix: String| Rule {
+            id: prefix.clone(),
+            priority: None,
+            is_enabled: true,
+            filter: Filter { prefix: Some(prefix), ..Filter::default() },
+            markers: None,
+            named_keys: None,
+            disables: (false, false),
+            destination: Destination { bucket: "to".into(), account: None, key: None, class: None, names_owner: false },
+        };
+        Replication {
+            role: String::new(),
+            rules: prefixes.into_iter().map(|prefix| rule(prefix.to_string())).collect(),
+        }
     }
 
-    fn buckets_at(&self, version: Selected<'_>, time: Timestamp) -> impl Iterator<Item = &String> {
-        let matching = self.rules.iter().filter(move |rule| rule.selection.selects(version) && rule.applied_at(time));
-        matching.map(|rule| &rule.selection.destination)
+    #[test]
+    fn rule_that_a_recovery_has_brought_back_applies_from_its_addition() {
+        let [narrow, wide, other] = ["a/b", "a", "a/"].map(|prefix| rules([prefix]));
+        let changes = [(10, None, &narrow), (20, Some(&narrow), &wide), (40, Some(&narrow), &other)];
+
+        for (count, present) in [(2, &narrow), (3, &other)] {
+            let mut record = Restrictions::default();
+            for (at, before, after) in &changes[..count] {
+                record.impose(entry("from", *before, Some(after), Timestamp(*at)).expect("a change"), Timestamp(*at));
+            }
+            let history = History::new(&record, "from", present.clone());
+
+            let count_at = |at| history.original_destinations(Selected::Marker { key: "a/b" }, Timestamp(at)).len();
+            assert_eq!([5, 15, 30, 50].map(count_at), [0, 1, 1, 1], "after {count} changes");
+        }
+    }
+
+    #[test]
+    fn entry_of_a_large_configuration_is_small() {
+        let subject = entry("from", Some(&rules(0..1_000)), None, Timestamp(1));
+
+        assert!(matches!(subject, Some(Subject::Denial { what, .. }) if what.len() < RULES_BYTES_MAX));
     }
 }

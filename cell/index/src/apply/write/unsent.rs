@@ -13,7 +13,7 @@ use crate::{
     lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
     record::{Bucket, BucketId, Object, Usage},
     replication::Selected,
-    restrictions::gaps_before,
+    restrictions::{gaps_before, replication_history::History},
     unsent::{self, Kept, Locks, Origin},
     version::{BucketMode, ObjectLock, Version, Versioning},
 };
@@ -129,7 +129,11 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
     }
     let marks = with_default_retention(&writer.state, object.marks, modified)?;
     let mut object = Object { modified, version: Some(Version { id, is_null: false }), marks, ..object };
-    let pending = status(writer.draft, (at.bucket, &writer.state), Selected::object(at.key, &object))?;
+    let selected = Selected::object(at.key, &object);
+    let mut pending = status(writer.draft, (at.bucket, &writer.state), selected)?;
+    if pending.is_some() && !had_destination(writer, selected, id.written())? {
+        pending = None;
+    }
     object.replication = replica.or(pending);
     let is_newest = versions::make_way_for_replica(writer.draft, &mut writer.state, at, id)?;
     writer.admit(at, &object, Content::Kept)?;
@@ -139,6 +143,13 @@ fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Objec
         versions::keep(writer.draft, at, &object);
     }
     Ok(())
+}
+
+/// Whether the version was written for one of its bucket's present destinations.
+fn had_destination(writer: &Writer<'_, '_>, version: Selected<'_>, written: Timestamp) -> Decision<bool> {
+    let Some(rules) = writer.draft.get(&keys::buckets::replication(writer.bucket))? else { return Ok(false) };
+    let record = crate::restrictions::of(writer.draft.view(), writer.state.owner)?;
+    Ok(!History::new(&record, &writer.state.name, rules).original_destinations(version, written).is_empty())
 }
 
 /// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older and was known to the cell
