@@ -10,14 +10,18 @@ pub mod search;
 
 use super::{Moves, encode, error::MoveError, secrets::Message};
 use bulkhead_cell_index::{
-    format::V14,
+    format::{V14, V15},
     keys::buckets,
     residence::{self, Page},
     view::IndexView,
 };
 use bulkhead_cell_ops::encryption::OpenKey;
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Presence, call::Failure, rescue::Call};
+use bulkhead_moves::{
+    Presence,
+    call::Failure,
+    rescue::{Call, Candidate, Candidates},
+};
 use bytes::Bytes;
 
 /// A summary, or what one cell sends to the other, without the mark of its kind.
@@ -36,6 +40,14 @@ impl<'b> Payload<'b> {
 }
 
 impl Moves {
+    /// Until both cells are upgraded, KMS keys are not saved, and their versions are encrypted with SSE-S3 instead.
+    fn supported(&self, mut candidates: Vec<Candidate>) -> Vec<Candidate> {
+        if self.cell.index.replica().version() < V15 {
+            candidates.retain(|candidate| !matches!(Payload::of(&candidate.summary), Payload::NamedKey(_)));
+        }
+        candidates
+    }
+
     pub(super) async fn rescue(&self, account: AccountId, call: Call) -> Bytes {
         if matches!(call, Call::Store { .. } | Call::Merge { .. }) && self.cell.index.replica().version() < V14 {
             return encode::<()>(Err(MoveError::OlderNodes));
@@ -43,13 +55,13 @@ impl Moves {
         match call {
             Call::Candidates { from, failed_over } => {
                 let read = self.read(move |view| search::candidates(view, account, from, failed_over));
-                encode(read.await.map(|(found, _)| found))
+                encode(read.await.map(|(page, _)| Candidates { found: self.supported(page.found), ..page }))
             }
             Call::Lacking(candidates) => {
                 let rescued = self.rescued.clone();
                 let read =
                     self.read(move |view| rescued.others(view, account, search::lacking(view, account, candidates)?));
-                encode(read.await.map(|(lacking, _)| lacking))
+                encode(read.await.map(|(lacking, _)| self.supported(lacking)))
             }
             Call::Read { summary } => {
                 let read = match Payload::of(&summary) {
