@@ -9,6 +9,7 @@ use crate::{
         command::{Command, Done},
         keys, read,
         record::Account,
+        rules::cell::is_routed,
     },
     http::{
         error::{Failure, Reply},
@@ -159,8 +160,12 @@ async fn check_not_reserved(cx: &Context, wanted: &ClaimBucket) -> Result<(), Fa
         ));
     }
 
+    let is_lost = match read::account(&view, account)? {
+        // The write-off has yet to remove the account.
+        Some(record) => read::cell(&view, &record.cell)?.is_none_or(|cell| !is_routed(&cell.state)),
+        None => read::tombstones::purged(&view, account)?.is_none(),
+    };
     // A restore records the account before its buckets.
-    let is_lost = read::account(&view, account)?.is_none() && read::tombstones::purged(&view, account)?.is_none();
     let may_return = is_lost || read::backups::restoring(&view, account)?.is_some();
     let Some(target) = read::backups::plan(&view)?.target.filter(|_| may_return) else { return Ok(()) };
     drop(view);

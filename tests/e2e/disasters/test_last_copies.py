@@ -160,11 +160,16 @@ def test_bucket_that_an_unsent_rewind_has_recreated_is_kept(fleet, account):
         wait("the directory", lambda: fleet.json("account", "show", account.id)["buckets"] == 0)
         fleet.run("account", "rewind", account.id, "--at", before, "--yes")
         account.assert_holds("data", bodies)
+        account.bucket("unsent")
 
     fail_over_without(fleet, account, delete_and_rewind)
 
     assert [bucket["Name"] for bucket in account.s3.list_buckets()["Buckets"]] == ["data"]
     account.assert_holds("data", bodies)
+    assert fleet.json("account", "show", account.id)["buckets"] == 1
+    account.s3.delete_object(Bucket="data", Key="k0")
+    account.s3.delete_bucket(Bucket="data")
+    wait("the release of the name", lambda: fleet.json("account", "show", account.id)["buckets"] == 0)
 
 
 @pytest.mark.release
