@@ -80,9 +80,9 @@ impl Trust {
         for subject in read::restrictions(view, None)?.imposed() {
             if let Subject::MisusedToken(name) = subject {
                 conflicts.push(format!(
-                    "token {name} made changes after its revocation. Its resumptions, undeletions, access keys and \
-                     added regions were undone, and the accounts of those keys are suspended. Review its other \
-                     changes, and the use of those keys, with `bulkhead audit`. Then resume the accounts, and run \
+                    "token {name} made changes after its revocation. The accounts that it changed are suspended, and \
+                     the access keys and regions that it added are withdrawn. Review its changes with `bulkhead \
+                     audit`, and correct the backup target and the settings. Then resume the accounts, and run \
                      `bulkhead control-plane recovery --finish`"
                 ));
             }

@@ -11,6 +11,7 @@ from support.disasters import (
     recover_directory,
     recover_directory_on_hold,
     snapshot,
+    wait_for_review,
     write_off,
 )
 from support.errors import DENIED, OK, outcome
@@ -192,7 +193,7 @@ def test_token_that_a_revoked_one_creates_during_a_recovery_is_deleted(fleet):
 
     fleet.nodes("start", "c1")
 
-    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait_for_review(fleet)
     assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]
 
 

@@ -15,6 +15,7 @@ from support.disasters import (
     recover_from_third_node,
     snapshot,
     stop_third_node,
+    wait_for_review,
 )
 from support.errors import DENIED, outcome
 from support.fleet import FAR, Account, moment, one_cell, read, wait
@@ -159,7 +160,7 @@ def test_token_that_the_revoked_initial_one_creates_during_a_recovery_is_deleted
 
     fleet.nodes("start", "c1")
 
-    wait("the recovery", lambda: fleet.json(*own, "control-plane", "recovery")["whole"])
+    wait_for_review(fleet, *own)
     fleet.fails("token", "list")
     [conflict] = fleet.json(*own, "control-plane", "recovery")["conflicts"]
     assert "token admin made changes after its revocation" in conflict
@@ -289,7 +290,7 @@ def test_access_that_a_revoked_token_grants_during_a_recovery_is_withdrawn(fleet
 
     fleet.nodes("start", "c1")
 
-    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait_for_review(fleet)
     assert fleet.json("account", "show", suspended.id)["state"] == "suspended"
     wait("the suspension", lambda: outcome(accomplice.s3.list_buckets) == DENIED)
     fleet.run("account", "resume", other.id)
@@ -478,7 +479,7 @@ def test_repeated_revocation_does_not_hide_the_misuse_of_a_token(fleet):
 
     fleet.nodes("start", "c1")
 
-    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    wait_for_review(fleet)
     assert [one["name"] for one in fleet.json("token", "list")] == ["admin"]
 
 
@@ -507,3 +508,35 @@ def test_removed_webhook_host_is_refused_by_a_cell_that_missed_its_removal(fleet
         fail_over(fleet, account, "c3")
 
         wait("the refusal", lambda: subscribe() == "InvalidParameter")
+
+
+def test_changes_of_a_revoked_token_wait_for_a_review(fleet):
+    account, bystander = accounts_in_two_cells(fleet)
+    home, other = account.cell(), bystander.cell()
+    token = Path(fleet.dir, "former.token")
+    token.touch(0o600)
+    token.write_text(fleet.json("token", "create", "--name", "former", "--role", "admin")["token"])
+    back_up(fleet, bystander)
+    older = snapshot(fleet)
+    fleet.nodes("kill", home)
+    fleet.run("token", "revoke", "former")
+    wait("the cell's note of the token", lambda: is_in_index(fleet, other, '{"token":'))
+    fleet.nodes("kill", other)
+    fleet.control_plane("stop")
+    fleet.nodes("start", home)
+    recover_directory_on_hold(fleet, older)
+    elsewhere = Path(fleet.dir, "elsewhere")
+    elsewhere.mkdir()
+    fleet.run("--token-file", token, "backup", "target", elsewhere, "--key-file", fleet.backup_key)
+    fleet.run("--token-file", token, "account", "timers", account.id, "--confirm", "--restore-access", "--yes")
+
+    fleet.nodes("start", other)
+
+    wait("the conflict", lambda: fleet.json("control-plane", "recovery")["conflicts"])
+    assert [fleet.json("account", "show", one.id)["state"] for one in (account, bystander)] == ["suspended", "active"]
+    wait_for_review(fleet)
+    fleet.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key)
+    fleet.run("control-plane", "recovery", "--finish")
+    wait("the recovery", lambda: fleet.json("control-plane", "recovery")["whole"])
+    back_up(fleet, bystander)
+    assert not (elsewhere / bystander.id).exists()

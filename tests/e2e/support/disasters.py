@@ -133,3 +133,8 @@ def lose(fleet, account, change, way="cell"):
         change()
         fleet.run("account", "rewind", account.id, "--at", before, "--yes")
     wait("the account", account.s3.list_buckets)
+
+
+def wait_for_review(fleet, *options):
+    """Waits until a recovery has heard every cell, and has found changes by a revoked token."""
+    wait("the review", lambda: "must review" in fleet.run(*options, "control-plane", "recovery", check=False).stdout)

@@ -121,8 +121,8 @@ async fn recovery(api: &Connection, finish: bool, nodes: &[CellAt]) -> Result<Ou
 fn text(known: &Recovery) -> String {
     let mut text = match known.whole {
         true => "The directory is consistent with the cells.\n".to_owned(),
-        false if known.publishes => "The recovery is waiting for cells. Tenants are served and accounts can fail \
-         over, but nothing is created, moved or deleted until every cell responds or is written off.\n"
+        false if known.publishes => "The recovery is on hold. Tenants are served and accounts can fail \
+         over, but nothing is created, moved or deleted until it finishes.\n"
             .to_owned(),
         false => "The directory is being compared with the cells. Tenants are served, but no buckets, accounts or \
          cells can be created yet.\n"

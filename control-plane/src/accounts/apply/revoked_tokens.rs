@@ -9,7 +9,6 @@ use crate::directory::{
 use bulkhead_api::Role;
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
-    api::control_plane::AccountState,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -134,9 +133,9 @@ fn find_misuse(view: &dyn Reader, revoked: &mut BTreeMap<String, Timestamp>) -> 
         if let Some(name) = created {
             revoked.insert(name.to_owned(), revoked_at);
         }
-        let withdrawal = account_withdrawals(&change)
-            .or_else(|| root_key_withdrawal(&change))
-            .or_else(|| user_key_withdrawal(&change));
+        let withdrawal = root_key_withdrawal(&change)
+            .or_else(|| user_key_withdrawal(&change))
+            .or_else(|| account_withdrawals(&change));
         if let Some((account, subjects)) = withdrawal {
             misuse.withdrawals.entry(account).or_default().extend(subjects);
         }
@@ -145,18 +144,17 @@ fn find_misuse(view: &dyn Reader, revoked: &mut BTreeMap<String, Timestamp>) -> 
     Ok(misuse)
 }
 
-/// Undoes a resumption, an undeletion, and the addition of regions.
+/// Suspends the account that was changed in any way, and undoes the addition of regions.
 fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Subject>)> {
-    let id = change.target.strip_prefix("account ")?.parse().ok()?;
-    let before: Account = parse(change.before.as_deref())?;
-    let after: Account = parse(change.after.as_deref())?;
+    let id = change.target.rsplit_once("account ")?.1.split(' ').next()?.parse().ok()?;
+    let mut subjects = vec![Subject::Suspension];
 
-    let added = after.regions.into_iter().filter(|region| !before.regions.contains(region));
-    let mut subjects: Vec<_> = added.map(Subject::Region).collect();
-    if before.state != AccountState::Active && after.state == AccountState::Active {
-        subjects.push(Subject::Suspension);
+    let records = parse::<Account>(change.before.as_deref()).zip(parse::<Account>(change.after.as_deref()));
+    if let Some((before, after)) = records {
+        subjects
+            .extend(after.regions.into_iter().filter(|region| !before.regions.contains(region)).map(Subject::Region));
     }
-    (!subjects.is_empty()).then_some((id, subjects))
+    Some((id, subjects))
 }
 
 /// Disables a root access key that was created or enabled.
@@ -194,6 +192,7 @@ mod tests {
         machine::tests::{Fleet, account},
         transfers::standbys::command::StandbyCommand,
     };
+    use bulkhead_model::api::control_plane::AccountState;
     use bulkhead_replica::Mutation;
 
     /// A directory at time 20 whose token `former` was revoked at time 10 without its knowledge.

@@ -13,7 +13,7 @@ pub fn of_accounts(pending: &PendingAccounts) -> impl Iterator<Item = Found> {
         warning(
             Kind::OperationStuck,
             &format!("paused rules of account {account}"),
-            "a recovery has paused deletions, deliveries or permissions, or a revocation has arrived late",
+            "a recovery has left paused rules, withdrawn permissions, outdated protection or late revocations",
             "paused rules and permissions have no effect until they are reviewed; any access that revoked credentials \
              have granted is still in effect",
             format!("bulkhead account timers {account}"),

@@ -120,7 +120,7 @@ fn mention(cell: &CellId, waits_for: &mut Vec<String>) {
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
-/// Without a hold, this ends the reports of revoked tokens.
+/// Once all cells have been heard, this ends the reports of revoked tokens.
 pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     let deadline = cx.env.clock.now() + FINISH_WAIT;
     // The hold is recorded after all reachable cells have been imported.
@@ -134,7 +134,10 @@ pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
-    if read::hold(&cx.directory.view().await?)?.is_some() {
+
+    let hold = read::hold(&cx.directory.view().await?)?;
+    let is_published = cx.trust.doubt(&cx.directory)?.is_none();
+    if hold.is_some_and(|hold| !hold.unheard.is_empty() || !is_published) {
         cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
     } else {
         dismiss_misused_tokens(&cx).await?;

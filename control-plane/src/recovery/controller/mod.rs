@@ -33,6 +33,7 @@ use crate::{
 use bulkhead_api::Target;
 use bulkhead_model::{
     CellId, Epoch, FleetId,
+    restrictions::Subject,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
 use bulkhead_moves::{Order, call::Terms};
@@ -157,15 +158,13 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
-            if self.awaits_backups(&fleet, &before)? {
+            if let Some(wait) = self.last_wait(&fleet, &before).await? {
+                let is_published = self.hold(&fleet, BTreeMap::new(), vec![wait.into()], census.conflicts).await?;
                 // Jobs run only once the directory is published. It stays on hold.
-                if fleet.recovery != Recovery::Done {
+                if !is_published {
                     self.step(RecoveryStep::Trust { last_claim: census.last_claim }).await?;
                 }
-                let wait = "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make \
-                            the target readable, or set a new one with `bulkhead backup target`";
-                self.trust.hold(vec![wait.into()], census.conflicts);
-                return Ok(fleet.recovery == Recovery::Done);
+                return Ok(is_published);
             }
             let commands = notes::reapply(&self.directory.view().await?, &census.reports)?;
             for command in commands {
@@ -178,6 +177,20 @@ impl Keeper {
             return self.doubt().await.map(|()| false);
         }
         self.end(&before, census).await.map(|()| true)
+    }
+
+    /// Why the directory stays on hold although every cell has been heard.
+    async fn last_wait(&self, fleet: &Fleet, before: &View) -> Result<Option<&'static str>, RecoveryError> {
+        // This pass may have imported the revocation. Backups, moves and settings must not follow the token's changes.
+        let restrictions = read::restrictions(&self.directory.view().await?, None)?;
+        if restrictions.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_))) {
+            return Ok(Some("an operator must review the changes of a revoked token"));
+        }
+
+        Ok(self.awaits_backups(fleet, before)?.then_some(
+            "the leader is reading the backup target; if `bulkhead health` reports that it cannot, make the target \
+             readable, or set a new one with `bulkhead backup target`",
+        ))
     }
 
     /// Until the backup target was read, another account could claim a bucket name that only a lost cell's backup has.
@@ -238,7 +251,7 @@ impl Keeper {
         &self,
         fleet: &Fleet,
         unheard: BTreeMap<CellId, String>,
-        hosts: Vec<String>,
+        other_waits: Vec<String>,
         conflicts: Vec<String>,
     ) -> Result<bool, RecoveryError> {
         let (cells, known) = (unheard.keys().cloned().collect(), read::hold(&self.directory.view().await?)?);
@@ -246,7 +259,7 @@ impl Keeper {
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
             self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
         }
-        self.trust.hold(unheard.into_values().chain(hosts).collect(), conflicts);
+        self.trust.hold(unheard.into_values().chain(other_waits).collect(), conflicts);
         Ok(fleet.recovery == Recovery::Done)
     }
 
