@@ -101,6 +101,7 @@ def test_unsent_kms_keys_are_saved_disabled(fleet, account, search):
 
     assert set(keys) <= listed_keys(kms)
     assert "the tenant must enable them" in fleet.run("account", "unsent", account.id).output
+    assert fleet.fails("account", "unsent", account.id, "--download", "saved").count("is not enabled") == len(keys)
     assert merge(fleet, account) == {}
     for key in keys:
         assert read(account.s3, "data", key) == "KMS.DisabledException"

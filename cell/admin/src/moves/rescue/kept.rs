@@ -8,6 +8,7 @@ use bulkhead_cell_index::{
     format,
     keys::{buckets, objects, within},
     lifecycle::Day,
+    named_key::KeyState,
     record::{BucketId, Layout, Object},
     replication::ReplicationCommand,
     restrictions::{self, guards::Guard},
@@ -88,6 +89,14 @@ impl Moves {
         let view = self.serving(account).await?;
         let (_, object) =
             find(&view, account, id)?.ok_or_else(|| permanent("the version has already been merged or has expired"))?;
+        if let Some(id) = object.named_key()
+            && view.named_key(account, id)?.is_some_and(|key| key.state != KeyState::Enabled)
+        {
+            return Err(permanent(format!(
+                "its KMS key {id} is not enabled; ask the tenant to enable it, or merge the version"
+            )));
+        }
+
         let secret = self.secret_of(&view, account, &object).await?;
         if offset >= object.len {
             return Err(permanent(format!("byte {offset} is beyond the end of this version")));
