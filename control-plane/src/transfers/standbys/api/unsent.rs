@@ -80,7 +80,8 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     let has_failed = |one: &AwaitedCell| one.why.as_ref().is_some_and(|why| why.contains(CANNOT_BE_COPIED));
     let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(has_failed) else {
         return Err(Failure::conflict(format!(
-            "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}"
+            "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}; if \
+             its cell has just returned, try again in a minute"
         )));
     };
     let old = link(&cx, &cell, account).await?;
