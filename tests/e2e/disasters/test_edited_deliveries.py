@@ -4,7 +4,7 @@ import json
 from contextlib import ExitStack
 
 import pytest
-from support.disasters import health, lose
+from support.disasters import back_up, health, lose
 from support.fleet import one_cell, wait
 from support.outside import Outside
 from support.policies import allow, policy
@@ -197,3 +197,16 @@ def test_replication_keeps_a_narrower_prefix_and_an_exception_for_delete_markers
     assert max(rules, key=lambda rule: rule["Priority"])["DeleteMarkerReplication"]["Status"] == "Disabled"
     assert min(rule["Filter"]["Prefix"] for rule in rules) == "in/a/"
     account.s3.put_bucket_replication(Bucket="data", ReplicationConfiguration=configuration())
+
+
+@pytest.mark.release
+@one_cell
+def test_webhook_of_a_purged_account_is_restored_with_its_messages(fleet, account, hook):
+    hook.sns.publish(TopicArn=hook.topic, Message="pending")
+    back_up(fleet, account)
+    fleet.purge(account)
+
+    fleet.run("backup", "restore", account.id, "--yes")
+
+    wait("the account", account.s3.list_buckets)
+    assert hook.pending() == [1]

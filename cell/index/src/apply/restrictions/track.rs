@@ -460,7 +460,10 @@ fn is_resource_deleted(draft: &Draft<'_>, row: &ItemRow) -> Result<bool, StoreEr
     if row.family == buckets::FAMILY {
         return Ok(draft.get(&buckets::state(buckets::id(&row.key[1..])?))?.is_none());
     }
-    let holds_data = matches!(row.item.kind, ItemKind::KmsKey | ItemKind::Queue) && !row.item.is_webhook();
+    // A purge deletes the queues of webhooks without unsubscribing them.
+    let is_topic = |family, key: &[u8]| family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Topic);
+    let is_unsubscribed = row.item.is_webhook() && draft.writes().any(|((family, key), _)| is_topic(*family, key));
+    let holds_data = matches!(row.item.kind, ItemKind::KmsKey | ItemKind::Queue) && !is_unsubscribed;
     Ok(holds_data && draft.now(row.family, &row.key)?.is_none())
 }
 
