@@ -13,7 +13,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Of larger configurations only the destinations are recorded, so that they do not displace revocations.
+/// A larger configuration is recorded without its filters, so that it does not displace revocations.
 const RULES_BYTES_MAX: usize = 4 << 10;
 
 /// The part of an enabled rule that decides which versions it selects.
