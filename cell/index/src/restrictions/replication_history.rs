@@ -13,9 +13,6 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A larger configuration is recorded without its filters, so that it does not displace revocations.
-const RULES_BYTES_MAX: usize = 4 << 10;
-
 /// The part of an enabled rule that decides which versions it selects.
 #[derive(Clone, Serialize, Deserialize)]
 struct Selection {
@@ -33,10 +30,6 @@ impl Selection {
             has_markers: rule.markers != Some(false),
             has_named_keys: rule.named_keys == Some(true),
         }
-    }
-
-    fn widened(self) -> Self {
-        Self { destination: self.destination, filter: Filter::default(), has_markers: true, has_named_keys: true }
     }
 
     fn selects(&self, version: Selected<'_>) -> bool {
@@ -59,12 +52,7 @@ fn scope(bucket: &str) -> String {
 
 fn by_digest(replication: Option<&Replication>) -> BTreeMap<String, Selection> {
     let enabled = replication.into_iter().flat_map(|all| &all.rules).filter(|rule| rule.is_enabled);
-    let mut selections = Vec::from_iter(enabled.map(Selection::of));
-
-    if serde_json::to_string(&selections).expect("plain data").len() > RULES_BYTES_MAX {
-        selections = selections.into_iter().map(Selection::widened).collect();
-    }
-    selections.into_iter().map(|selection| (digest(&selection), selection)).collect()
+    enabled.map(Selection::of).map(|selection| (digest(&selection), selection)).collect()
 }
 
 /// The entry for a change of a bucket's configuration. `None` if the same versions are selected as before.
@@ -107,6 +95,8 @@ impl KnownRule {
 pub struct History {
     pub present: Replication,
     rules: Vec<KnownRule>,
+    /// The time of the last change whose entry cannot be parsed. The rules before it are unknown.
+    unknown_until: Option<Timestamp>,
 }
 
 impl History {
@@ -114,16 +104,22 @@ impl History {
         let own_scope = scope(bucket);
         let mut selections = BTreeMap::new();
         let mut changes = BTreeMap::<_, Vec<_>>::new();
-        for subject in record.imposed() {
-            if let Subject::Denial { scope, what } = subject
-                && *scope == own_scope
-                && let Ok(Change(at, added, removed)) = serde_json::from_str(what)
-            {
-                added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((at, true)));
-                for selection in removed {
-                    changes.entry(digest(&selection)).or_default().push((at, false));
-                    selections.insert(digest(&selection), (selection, false));
-                }
+        let mut unknown_until = None;
+
+        for (subject, entry) in record.entries().filter(|(_, entry)| !entry.is_lifted) {
+            let Subject::Denial { scope, what } = subject else { continue };
+            if *scope != own_scope {
+                continue;
+            }
+            let Ok(Change(at, added, removed)) = serde_json::from_str(what) else {
+                unknown_until = unknown_until.max(Some(entry.imposed));
+                continue;
+            };
+
+            added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((at, true)));
+            for selection in removed {
+                changes.entry(digest(&selection)).or_default().push((at, false));
+                selections.insert(digest(&selection), (selection, false));
             }
         }
         selections.extend(by_digest(Some(&present)).into_iter().map(|(digest, selection)| (digest, (selection, true))));
@@ -133,11 +129,15 @@ impl History {
             changes.sort_unstable();
             KnownRule { selection, is_present, changes }
         };
-        Self { present, rules: selections.into_iter().map(known).collect() }
+        Self { present, rules: selections.into_iter().map(known).collect(), unknown_until }
     }
 
     /// The present destinations of a version that also were its destinations when it was written.
     pub fn original_destinations(&self, version: Selected<'_>, written: Timestamp) -> Vec<&Destination> {
+        if self.unknown_until.is_some_and(|until| written <= until) {
+            return Vec::new();
+        }
+
         let matching = self.rules.iter().filter(|rule| rule.selection.selects(version) && rule.applied_at(written));
         let original = Vec::from_iter(matching.map(|rule| &rule.selection.destination));
 
@@ -192,9 +192,27 @@ mod tests {
     }
 
     #[test]
-    fn entry_of_a_large_configuration_is_small() {
-        let subject = entry("from", Some(&rules(0..1_000)), None, Timestamp(1));
+    fn rule_added_to_a_large_configuration_does_not_select_earlier_versions() {
+        let before = rules(100..999);
+        let after = rules(100..1_000);
+        let subject = entry("from", Some(&before), Some(&after), Timestamp(10)).expect("a change");
+        assert!(matches!(&subject, Subject::Denial { what, .. } if what.len() < 100), "{subject:?}");
 
-        assert!(matches!(subject, Some(Subject::Denial { what, .. }) if what.len() < RULES_BYTES_MAX));
+        let mut record = Restrictions::default();
+        record.impose(subject, Timestamp(10));
+        let history = History::new(&record, "from", after);
+
+        let count = |key, at| history.original_destinations(Selected::Marker { key }, Timestamp(at)).len();
+        assert_eq!([count("998", 5), count("999", 5), count("999", 15)], [1, 0, 1]);
+    }
+
+    #[test]
+    fn version_older_than_an_unreadable_entry_has_no_original_destination() {
+        let mut record = Restrictions::default();
+        record.impose(Subject::Denial { scope: scope("from"), what: "{".into() }, Timestamp(10));
+        let history = History::new(&record, "from", rules(["a"]));
+
+        let count_at = |at| history.original_destinations(Selected::Marker { key: "a" }, Timestamp(at)).len();
+        assert_eq!([5, 15].map(count_at), [0, 1]);
     }
 }
