@@ -53,6 +53,9 @@ pub struct ReadKept {
     pub id: String,
     /// The number of bytes that earlier calls have returned.
     pub offset: u64,
+    /// Decrypts a version even if the account no longer has its KMS key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_sse_s3: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

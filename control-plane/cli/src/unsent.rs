@@ -46,8 +46,10 @@ pub struct Unsent {
     /// Newer writes are never overwritten. Exits with status 1 if a version is skipped.
     #[arg(long, group = "action")]
     merge: bool,
-    /// Use SSE-S3 for versions whose KMS key is missing, instead of skipping them.
-    #[arg(long, requires = "merge")]
+    /// Download or merge the versions whose KMS key is missing, instead of skipping them.
+    ///
+    /// They are merged with SSE-S3.
+    #[arg(long, requires = "action", conflicts_with = "abandon")]
     allow_sse_s3: bool,
     /// Leave out the versions that are not among the unsent changes of the last failover.
     ///
@@ -189,7 +191,7 @@ impl Unsent {
         let (mut to, mut offset) = (to.map_err(failed)?, 0);
         let written = async {
             while offset < version.size {
-                let wanted = ReadKept { id: version.id.clone(), offset };
+                let wanted = ReadKept { id: version.id.clone(), offset, allow_sse_s3: self.allow_sse_s3 };
                 let KeptBytes { base64 } = api.send(standbys::READ_UNSENT.of(&self.account), &wanted).await?;
                 let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
                 let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane returned no data".into()))?;
@@ -320,7 +322,10 @@ fn changes_text(last: &Failover) -> String {
         text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
     if last.changes.iter().any(|one| one.what == "encryption key written") {
-        text.push_str("Bulkhead copies missing KMS keys without their aliases, and the tenant must enable them.\n");
+        text.push_str(
+            "Missing KMS keys are copied without their aliases, and the tenant must enable them. A key is not copied if \
+             it is pending deletion or if either cell has not been upgraded; its versions then need --allow-sse-s3.\n",
+);
     }
     if last.changes.iter().any(|one| one.what == "message written") {
         text.push_str("Unsent messages need no merge. Bulkhead copies them to their queues.\n");

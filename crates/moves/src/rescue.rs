@@ -30,7 +30,12 @@ pub enum Call {
     /// Moves a kept version into its bucket, and returns [`Merged`]. Fails permanently if that is not possible.
     Merge { id: String, allow_sse_s3: bool },
     /// Returns a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
-    Download { id: String, offset: u64 },
+    Download {
+        id: String,
+        offset: u64,
+        #[serde(deserialize_with = "call::if_sent")]
+        allow_sse_s3: bool,
+    },
     /// To the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FLATTENED) blob of the version that [`Call::Read`] has returned.
     ReadFlattened { summary: Bytes, version: Bytes, blob: u128, index: u32 },
 }

@@ -56,7 +56,10 @@ def test_unsent_writes_survive_a_failback_and_are_merged(fleet):
     plain = [("plain", key) for key in ("kms", "newer", "older", "sse-c")]
     assert kept(fleet, account) == [("late", "../k"), *plain, ("worm", "locked")]
 
-    done = fleet.run("account", "unsent", account.id, "--download", "saved", "--json", check=False)
+    done = fleet.run("account", "unsent", account.id, "--download", "strict", "--json", check=False)
+    assert [one["key"] for one in json.loads(done.stdout)["versions"] if not one["file"]] == ["kms", "sse-c"]
+
+    done = fleet.run("account", "unsent", account.id, "--download", "saved", "--allow-sse-s3", "--json", check=False)
     files = {
         one["key"]: one["file"] and Path(fleet.dir, one["file"]).read_bytes()
         for one in json.loads(done.stdout)["versions"]

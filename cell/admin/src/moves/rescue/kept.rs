@@ -47,15 +47,10 @@ impl Moves {
         id: String,
         allow_sse_s3: bool,
     ) -> Result<Merged, MoveError> {
-        let kept = Kept::parse(&id).ok_or_else(|| permanent("invalid unsent version id"))?;
+        let kept = parse_id(&id)?;
         let view = self.serving(account).await?;
         let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(Merged::default()) };
-        if kept.origin.has_lost_key && !allow_sse_s3 {
-            return Err(permanent(
-                "the version's KMS key is missing, and the tenant may have disabled or deleted it; if everybody who \
-                 can read the bucket may read this version, use --allow-sse-s3 to merge it with SSE-S3",
-            ));
-        }
+        check_lost_key(&kept, allow_sse_s3)?;
 
         let own = buckets::by_name(&kept.bucket).get(view.reader())?.filter(|own| own.owner == account);
         let is_new = match &own {
@@ -85,10 +80,18 @@ impl Moves {
         }
     }
 
-    pub(super) async fn download_kept(&self, account: AccountId, id: &str, offset: u64) -> Result<Chunk, MoveError> {
+    pub(super) async fn download_kept(
+        &self,
+        account: AccountId,
+        id: &str,
+        offset: u64,
+        allow_sse_s3: bool,
+    ) -> Result<Chunk, MoveError> {
         let view = self.serving(account).await?;
         let (_, object) =
             find(&view, account, id)?.ok_or_else(|| permanent("the version has already been merged or has expired"))?;
+
+        check_lost_key(&parse_id(id)?, allow_sse_s3)?;
         if let Some(id) = object.named_key()
             && view.named_key(account, id)?.is_some_and(|key| key.state != KeyState::Enabled)
         {
@@ -132,6 +135,21 @@ impl Moves {
         };
         for_backup(view, &own, &encryption.kind)?.map(Some).ok_or_else(|| permanent(why))
     }
+}
+
+fn parse_id(id: &str) -> Result<Kept, MoveError> {
+    Kept::parse(id).ok_or_else(|| permanent("invalid unsent version id"))
+}
+
+/// A version whose KMS key is missing was saved with SSE-S3, so the state and the policy of that key no longer protect it.
+fn check_lost_key(kept: &Kept, allow_sse_s3: bool) -> Result<(), MoveError> {
+    if kept.origin.has_lost_key && !allow_sse_s3 {
+        return Err(permanent(
+            "the version's KMS key is missing, and the tenant may have disabled or deleted it; if the tenant agrees \
+             that the version may be read without that key, use --allow-sse-s3",
+        ));
+    }
+    Ok(())
 }
 
 fn find(view: &IndexView, account: AccountId, id: &str) -> Result<Option<(BucketId, Object)>, MoveError> {

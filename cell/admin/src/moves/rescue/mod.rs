@@ -84,7 +84,9 @@ impl Moves {
             }
             Call::List { after } => encode(self.list_kept(account, after).await),
             Call::Merge { id, allow_sse_s3 } => encode(self.merge_kept(account, id, allow_sse_s3).await),
-            Call::Download { id, offset } => encode(self.download_kept(account, &id, offset).await),
+            Call::Download { id, offset, allow_sse_s3 } => {
+                encode(self.download_kept(account, &id, offset, allow_sse_s3).await)
+            }
         }
     }
 

@@ -154,7 +154,7 @@ async fn no_ticket_allows_a_fence_a_deletion_or_the_calls_of_another_job() {
         Call::AwaitUploads { epoch },
         Call::AwaitEndpointUploads { epoch },
         Call::Damage(DamageCall::Searched { repaired: Vec::new(), unrecoverable: vec![(1, 0)] }),
-        Call::Rescue(rescue::Call::Download { id: String::new(), offset: 0 }),
+        Call::Rescue(rescue::Call::Download { id: String::new(), offset: 0, allow_sse_s3: false }),
         Call::Back { follower: follower(), position: bytes(), stored: bytes(), key: BackupKey([1; 32]) },
         Call::Restore { began, step: 1, page: bytes(), bodies: Vec::new(), lost: Vec::new(), key: BackupKey([1; 32]) },
         Call::BeginReplication,

@@ -45,13 +45,13 @@ pub async fn list(
 pub async fn download(
     State(cx): State<Context>,
     Id(account): Id<AccountId>,
-    Body(ReadKept { id, offset }): Body<ReadKept>,
+    Body(ReadKept { id, offset, allow_sse_s3 }): Body<ReadKept>,
 ) -> Reply<KeptBytes> {
     let home = home(&cx, account).await?;
     if offset == 0 {
         tracing::info!(account = %home.account, "an operator is downloading an unsent version");
     }
-    let chunk: Chunk = home.call(&rescue::Call::Download { id, offset }.into()).await.map_err(failed)?;
+    let chunk: Chunk = home.call(&rescue::Call::Download { id, offset, allow_sse_s3 }.into()).await.map_err(failed)?;
     if !chunk.is_whole() {
         return Err(Failure::unavailable("the data was corrupted in transit from the cell; try again"));
     }
