@@ -10,7 +10,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        fleet::Fleet,
+        fleet::{Fleet, Hold},
         gone::WrittenOff,
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
@@ -23,6 +23,7 @@ use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
 use bulkhead_replica::{Family, Mutation, Reader, StoreError};
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// Why a command ended early.
 #[derive(Debug, thiserror::Error)]
@@ -414,6 +415,20 @@ impl<'a> ChangeSet<'a> {
         if before != after {
             self.add_audit(target, before.map(json), after.map(json));
         }
+    }
+
+    pub fn put_hold(&mut self, hold: Option<&Hold>) -> Result<(), StoreError> {
+        self.audit("hold of the recovery".into(), read::hold(self.view)?.as_ref(), hold);
+        self.put_or_delete(keys::HOLD_KEY.into(), hold);
+        Ok(())
+    }
+
+    /// Keeps the directory on hold until an operator has reviewed the changes of a revoked token. The routing table stays published.
+    pub fn hold_for_review(&mut self) -> Result<(), StoreError> {
+        if read::hold(self.view)?.is_none() {
+            self.put_hold(Some(&Hold { unheard: BTreeSet::new() }))?;
+        }
+        Ok(())
     }
 
     /// Adds an audit entry without records.

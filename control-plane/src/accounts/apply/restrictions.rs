@@ -43,6 +43,12 @@ pub fn merge(set: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
             subjects.into_iter().for_each(|subject| restrictions.impose(subject, set.time()));
             merge(set, MergeRestrictions { account: Some(account), restrictions, needs_delivery: true })?;
         }
+
+        // A written-off cell may report the revocation long after the recovery has ended.
+        let needs_review = merged.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_)));
+        if needs_review && !read::is_on_hold(set.view)? {
+            set.hold_for_review()?;
+        }
     }
 
     if merged != known {

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
     use crate::{
         accounts::command::MergeRestrictions,
-        directory::command::Command,
+        directory::command::{Command, DisasterCommand, hold::HoldCommand},
         machine::tests::{Fleet, account},
         transfers::standbys::command::StandbyCommand,
     };
@@ -228,6 +228,27 @@ mod tests {
 
         let record = read::account(&fleet.store, account(1)).expect("readable").expect("the account exists");
         assert_eq!((record.state, record.regions), (AccountState::Suspended, vec!["near".to_owned()]));
+    }
+
+    #[test]
+    fn misuse_starts_a_hold_that_cannot_be_lifted_before_the_review() {
+        let mut fleet = fleet();
+        fleet.who = Some("former".into());
+        fleet.ok(Command::UndeleteAccount { account: account(1) });
+
+        assert!(import_revocation(&mut fleet));
+        fleet.ok(DisasterCommand::Hold(HoldCommand::LiftHold));
+
+        assert!(read::is_on_hold(&fleet.store).expect("readable"));
+    }
+
+    #[test]
+    fn revocation_of_an_unused_token_starts_no_hold() {
+        let mut fleet = fleet();
+
+        assert!(!import_revocation(&mut fleet));
+
+        assert!(!read::is_on_hold(&fleet.store).expect("readable"));
     }
 
     #[test]

@@ -19,7 +19,9 @@ use super::{
         setting::SettingsVersion,
     },
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restrictions};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restrictions, restrictions::Subject,
+};
 use bulkhead_replica::{Family, Reader, StoreError};
 
 pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -125,6 +127,11 @@ pub fn hold(view: &dyn Reader) -> Result<Option<Hold>, StoreError> {
 /// Whether the directory may be behind the cells. Nothing may be deleted, given away or resumed then.
 pub fn is_on_hold(view: &dyn Reader) -> Result<bool, StoreError> {
     Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || hold(view)?.is_some())
+}
+
+/// Whether a revoked token has made changes that no operator has reviewed yet.
+pub fn is_review_pending(view: &dyn Reader) -> Result<bool, StoreError> {
+    Ok(restrictions(view, None)?.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_))))
 }
 
 /// An account.

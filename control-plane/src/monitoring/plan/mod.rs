@@ -49,7 +49,8 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     let all = read::cells(&view)?;
     let running: Vec<_> = all.iter().filter(|(_, of)| cells::is_observed(of)).collect();
     let mut found = of_control_plane(cx, &running, &heard(cx, &view)?, now);
-    found.extend(rules::of_recovery(read::is_on_hold(&view)?, cx.trust.conflicts(&view)?.len()));
+    let conflicts = cx.trust.conflicts(&view)?.len();
+    found.extend(rules::of_recovery(read::is_on_hold(&view)?, read::is_review_pending(&view)?, conflicts));
     if let Some(hosts) = cx.provisioner.hosts() {
         let shown = crate::hosts::plan::troubled(cx, hosts)?;
         let mut problems = shown.iter().filter_map(rules::of_host);

@@ -55,13 +55,17 @@ fn outage(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, hel
 }
 
 /// A recovery of the directory that has not ended, or that has left conflicts.
-pub fn of_recovery(is_on_hold: bool, conflicts: usize) -> Option<Found> {
+pub fn of_recovery(is_on_hold: bool, is_review_pending: bool, conflicts: usize) -> Option<Found> {
     let (what, tenants) = match (is_on_hold, conflicts) {
+        (true, _) if is_review_pending => (
+            "a revoked token has made changes; backups are paused until you review them".to_owned(),
+            "buckets cannot be created, and the accounts that the token changed are suspended",
+        ),
         (true, _) => ("being recovered; backups are paused".to_owned(), "buckets cannot be created"),
         (false, 0) => return None,
         (false, _) => (
             format!("{} with the cells", text::count(conflicts, "conflict")),
-            "some buckets or accounts may be unreachable, or may have been changed by a revoked token",
+            "some buckets or accounts may be unreachable",
         ),
     };
     Some(warning(Kind::ControlPlaneDown, "directory", what, tenants, "bulkhead control-plane recovery"))

@@ -4,7 +4,7 @@ use crate::{
     directory::{
         change_set::{ChangeSet, Decision},
         command::{Done, Refusal, hold::HoldCommand},
-        keys, read,
+        read,
         record::{Account, Cell, fleet::Hold},
         rules::account::is_routed,
     },
@@ -15,7 +15,6 @@ use bulkhead_model::{
     api::control_plane::Figures,
     routing::{Change, Home},
 };
-use bulkhead_replica::StoreError;
 use std::collections::BTreeMap;
 
 pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
@@ -23,8 +22,10 @@ pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
         return Err(Refusal::NotRecovering.into());
     }
     match command {
-        HoldCommand::AwaitCells { unheard } => put(set, Some(&Hold { unheard }))?,
-        HoldCommand::LiftHold => put(set, None)?,
+        HoldCommand::AwaitCells { unheard } => set.put_hold(Some(&Hold { unheard }))?,
+        // The misuse of a token may have been found after this command was proposed.
+        HoldCommand::LiftHold if read::is_review_pending(set.view)? => {}
+        HoldCommand::LiftHold => set.put_hold(None)?,
         HoldCommand::RecordCell(cell) => return super::record_cell(set, cell),
         HoldCommand::RelocateAccount { account, seen, to, epoch } => return relocate(set, account, seen, (to, epoch)),
         HoldCommand::RecordCopy { account, seen, cell, copy } => {
@@ -37,12 +38,6 @@ pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
         }
     }
     Ok(Done::Ok)
-}
-
-fn put(set: &mut ChangeSet<'_>, hold: Option<&Hold>) -> Result<(), StoreError> {
-    set.audit("hold of the recovery".into(), read::hold(set.view)?.as_ref(), hold);
-    set.put_or_delete(keys::HOLD_KEY.into(), hold);
-    Ok(())
 }
 
 fn relocate(set: &mut ChangeSet<'_>, id: AccountId, seen: Epoch, (to, epoch): (CellId, Epoch)) -> Decision {

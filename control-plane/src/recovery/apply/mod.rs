@@ -119,6 +119,9 @@ fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
         Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Err(Refusal::NotRecovering.into()),
         Some(fleet) if fleet.recovery == Recovery::Comparing => {
             set.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
+            if read::is_review_pending(set.view)? {
+                set.hold_for_review()?;
+            }
         }
         Some(_) | None => {}
     }

@@ -33,7 +33,6 @@ use crate::{
 use bulkhead_api::Target;
 use bulkhead_model::{
     CellId, Epoch, FleetId,
-    restrictions::Subject,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
 use bulkhead_moves::{Order, call::Terms};
@@ -182,8 +181,7 @@ impl Keeper {
     /// Why the directory stays on hold although every cell has been heard.
     async fn last_wait(&self, fleet: &Fleet, before: &View) -> Result<Option<&'static str>, RecoveryError> {
         // This pass may have imported the revocation. Backups, moves and settings must not follow the token's changes.
-        let restrictions = read::restrictions(&self.directory.view().await?, None)?;
-        if restrictions.imposed().any(|subject| matches!(subject, Subject::MisusedToken(_))) {
+        if read::is_review_pending(&self.directory.view().await?)? {
             return Ok(Some("an operator must review the changes of a revoked token"));
         }
 
