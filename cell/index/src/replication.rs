@@ -212,6 +212,14 @@ pub enum Received {
         references: References,
         began: Timestamp,
     },
+    /// Like `Restored`, or like `RestoredShared` if it has `references`. Keeps the object's legal hold, and its retention
+    /// unless that has ended. Needs format 15.
+    RestoredWithLocks {
+        object: Bytes,
+        body: Option<Bytes>,
+        references: Option<References>,
+        began: Timestamp,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

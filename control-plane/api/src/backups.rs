@@ -110,6 +110,9 @@ pub struct BeginBackupRestore {
     /// Leaves out what cannot be read, and names it. Otherwise the restore of an account fails, and leaves nothing.
     #[serde(default)]
     pub skip_damaged: bool,
+    /// Restores objects with their legal holds and unexpired retention. The destination bucket must have Object Lock.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_locks: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

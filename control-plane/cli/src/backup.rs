@@ -215,6 +215,9 @@ pub struct Restore {
     /// Write the objects to this bucket of the same account instead of the original bucket.
     #[arg(long, requires = "bucket")]
     into: Option<String>,
+    /// Also restore legal holds and unexpired retention. The destination bucket must have Object Lock.
+    #[arg(long, requires = "bucket")]
+    keep_locks: bool,
     #[command(flatten)]
     yes: Yes,
     #[command(flatten)]
@@ -247,7 +250,12 @@ impl Command {
             }
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
-                let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to }, skip_damaged: false };
+                let wanted = BeginBackupRestore {
+                    at: None,
+                    what: Restored::Drill { to },
+                    skip_damaged: false,
+                    keep_locks: false,
+                };
                 let begun = api.send(backups::BEGIN_RESTORE.of(&account), &wanted).await?;
                 ended(api, vec![begun], String::new(), wait).await
             }
@@ -381,13 +389,18 @@ impl Restore {
             None => Restored::Account { to: self.to },
             Some(bucket) => {
                 let (into, is_one_key) = (self.into.unwrap_or_else(|| bucket.clone()), self.key.is_some());
+                let locks = if self.keep_locks {
+                    "Nobody can shorten a compliance retention that is restored."
+                } else {
+                    "Retention and legal holds are restored only with --keep-locks."
+                };
                 self.yes.ask(&format!(
-                    "This overwrites objects in bucket {into} that have the same keys as restored objects."
+                    "This overwrites objects in bucket {into} that have the same keys as restored objects. {locks}"
                 ))?;
                 Restored::Objects { bucket, prefix: self.key.or(self.prefix).unwrap_or_default(), is_one_key, into }
             }
         };
-        let wanted = BeginBackupRestore { at, what, skip_damaged: self.skip_damaged };
+        let wanted = BeginBackupRestore { at, what, skip_damaged: self.skip_damaged, keep_locks: self.keep_locks };
         if let Some(account) = &self.account {
             let begun = api.send(backups::BEGIN_RESTORE.of(account), &wanted).await?;
             return ended(api, vec![begun], String::new(), self.wait).await;

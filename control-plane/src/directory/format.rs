@@ -5,7 +5,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
+        backups::{BackupPlan, ScheduleChanged, TargetChanged},
         fleet::{Fleet, Hold},
         generation::Generation,
         gone::{LastCheckpoint, ReservedName, StoredRestrictions, StoredTombstone, WrittenOff, WrittenOffCell},
@@ -80,8 +80,7 @@ records! {
     Proofs => "proofs of builds";
     V11;
     FailoverRecord => "failover",
-    BackupPlan => "plan of backups",
-    RestoreRecord => "restore";
+    BackupPlan => "plan of backups";
     V12;
     Generation => "generation",
     Hold => "hold of a recovery",

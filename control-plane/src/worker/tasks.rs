@@ -17,6 +17,7 @@ pub const KINDS: &[Kind] = &[
     Kind::of::<backups::task::VerifyChain>(),
     Kind::of::<backups::task::RestoreAccount>(),
     Kind::of::<backups::task::RestoreObjects>(),
+    Kind::of::<backups::task::RestoreLockedObjects>(),
     Kind::of::<backups::task::RepairChunks>(),
     Kind::of::<replication::task::Replicate>(),
 ];

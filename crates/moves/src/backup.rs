@@ -116,6 +116,16 @@ pub struct RestoreObject {
     pub secrets: Option<SealedKey>,
 }
 
+/// Restores objects with their retention and legal holds. These are separate calls, because an older build would ignore
+/// another field of [`RestoreObject`] and drop the locks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockCall {
+    /// Fails unless the cell can restore locks into this bucket.
+    Check { bucket: String },
+    /// Returns [`ObjectRestore`]. An existing object counts as intact only if its locks cover those in the backup.
+    Restore(Box<RestoreObject>),
+}
+
 /// The answer to [`RestoreObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectRestore {

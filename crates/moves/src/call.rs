@@ -230,6 +230,7 @@ pub enum Call {
         step: u64,
         terms: Terms,
     },
+    Locks(crate::backup::LockCall),
 }
 
 impl Call {
@@ -279,6 +280,7 @@ impl Call {
             | Self::RestoreSealed { .. }
             | Self::PutBack { .. }
             | Self::RestoreObject(_)
+            | Self::Locks(_)
             | Self::KeepRegion
             | Self::Queues
             | Self::BeginReplication

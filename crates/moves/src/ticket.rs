@@ -5,7 +5,7 @@
 //! Invariant: no grant allows a call that changes where an account is served, deletes a copy, changes the followers of a feed, or declares data lost.
 
 use crate::{
-    backup::BackupKey,
+    backup::{BackupKey, LockCall},
     batch::{ExportPages, ImportPages, Stage},
     call::{self, Call, Failure},
     damage::DamageCall,
@@ -51,6 +51,7 @@ pub enum Grant {
     ReceiveUnsent,
     ReadDamaged,
     RepairDamaged,
+    RestoreLockedObjects { bucket: String },
 }
 
 impl Grant {
@@ -58,7 +59,13 @@ impl Grant {
     pub fn allows(&self, call: &Call) -> bool {
         let (exports, imports) = (matches!(self, Self::Export { .. }), matches!(self, Self::Import { .. }));
         let (backs_up, restores) = (matches!(self, Self::Backup { .. }), matches!(self, Self::Restore { .. }));
-        let stores_objects = matches!(self, Self::ReceiveReplicas | Self::RestoreObjects { .. } | Self::ReceiveUnsent);
+        let stores_objects = matches!(
+            self,
+            Self::ReceiveReplicas
+                | Self::RestoreObjects { .. }
+                | Self::RestoreLockedObjects { .. }
+                | Self::ReceiveUnsent
+        );
         match call {
             Call::Status => true,
             Call::Sum | Call::Prove => exports || imports || backs_up || restores,
@@ -81,6 +88,7 @@ impl Grant {
             Call::BackSealed { follower, .. } => matches!(self, Self::Backup { follower: own } if own == follower),
             Call::RestoreSealed { began, .. } => *self == Self::Restore { began: *began },
             Call::RestoreObject(object) => matches!(self, Self::RestoreObjects { bucket } if *bucket == object.bucket),
+            Call::Locks(call) => self.allows_lock_call(call),
             Call::Queues | Call::Queued { .. } | Call::Settle { .. } | Call::ReadFlattened { .. } => {
                 matches!(self, Self::SendReplicas { .. })
             }
@@ -119,6 +127,15 @@ impl Grant {
             | Call::Rescue(rescue::Call::List { .. } | rescue::Call::Merge { .. } | rescue::Call::Download { .. }) => {
                 false
             }
+        }
+    }
+
+    fn allows_lock_call(&self, call: &LockCall) -> bool {
+        match call {
+            LockCall::Restore(object) => {
+                matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
+            }
+            LockCall::Check { .. } => false,
         }
     }
 

@@ -209,6 +209,7 @@ impl Moves {
                 encode(self.activate_outdated(account, (began, epoch), terms).await)
             }
             Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
+            Call::Locks(call) => Box::pin(self.answer_about_locks(account, call)).await,
             Call::KeepRegion => encode(self.keep_region(account).await),
             Call::BeginReplication => encode(self.begin_replication(account).await),
             Call::Queues => encode(self.queues(account).await),

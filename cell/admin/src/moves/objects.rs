@@ -19,7 +19,7 @@ use bulkhead_cell_ops::{
         blocks::{BlobCipher, ChunkPlace},
     },
 };
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::AccountId;
 use bulkhead_moves::call::{Blob, Receipt};
 use bytes::Bytes;
 use std::{
@@ -156,7 +156,7 @@ impl Moves {
         Incoming { bucket, key, mut object, sources, .. }: Incoming,
         mut local: BTreeMap<BlobId, BlobId>,
         keys: Option<(Secret, DataKey)>,
-        began: Timestamp,
+        received: impl FnOnce(Bytes, References) -> Received,
     ) -> Result<Receipt, MoveError> {
         if self.cell.chunks.is_room_scarce() {
             return Err(MoveError::DiskFull);
@@ -187,7 +187,7 @@ impl Moves {
             self.key_check(account, &encryption.kind, imported).await?
         };
         let references = References { new: wanted.iter().map(|(_, own)| (*own, Vec::new())).collect(), source: None };
-        let version = Received::RestoredShared { object: format::encode(&object).into(), references, began };
+        let version = received(format::encode(&object).into(), references);
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
         self.check_room_for(&wanted)?;
         let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());

@@ -3,17 +3,19 @@
 //! An object counts as restored only if it was stored, or if an equal one is there and all its bytes could be read. Every other case is reported.
 //! A restored object references the blobs that its account still has, if its bytes in them can be read.
 
-use super::{Moves, error::MoveError, objects::Incoming, origins};
+use super::{Moves, encode, error::MoveError, objects::Incoming, origins};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Refusal,
     encryption::KeyKind,
-    format::{self, V14},
+    format::{self, V14, V15},
     history::Found,
     manifest::Run,
     named_key::KeyState,
     record::{BlobId, Layout, Object, Segment},
     replication::Received,
+    sharing::References,
+    unsent::Locks,
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::INSPECTED_BYTES;
@@ -22,15 +24,48 @@ use bulkhead_cell_ops::{
     encryption::{OpenKey, Secret, roots::id_of},
     range::{Slice, Slices, chunk_id},
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_moves::{
-    backup::{ObjectKey, ObjectRestore, RestoreObject, parse_id},
+    backup::{LockCall, ObjectKey, ObjectRestore, RestoreObject, parse_id},
     call::{Failure, Receipt},
 };
+use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// [`RestoreObject::verified`] is an offset in the current object. From this number on, it is an offset in the object that is restored with shared blobs.
 const SHARED: u64 = 1 << 63;
+
+/// What happens to the retention and legal hold that an object has in the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BackupLocks {
+    Dropped,
+    Kept,
+}
+
+impl BackupLocks {
+    /// Whether `current` has everything that a restore of `object` would give it.
+    fn is_restored(self, current: &Object, object: &Object, now: Timestamp) -> bool {
+        let has_locks = self == Self::Dropped || Locks::of(&current.marks, now).covers(Locks::of(&object.marks, now));
+        has_locks
+            && current.etag == object.etag
+            && current.marks.tags == object.marks.tags
+            && current.has_headers_of(object)
+    }
+
+    fn with_own_blobs(self, began: Timestamp) -> impl FnOnce(Bytes, Option<Bytes>) -> Received {
+        move |object, body| match self {
+            Self::Dropped => Received::Restored { object, body, began },
+            Self::Kept => Received::RestoredWithLocks { object, body, references: None, began },
+        }
+    }
+
+    fn with_shared_blobs(self, began: Timestamp) -> impl FnOnce(Bytes, References) -> Received {
+        move |object, references| match self {
+            Self::Dropped => Received::RestoredShared { object, references, began },
+            Self::Kept => Received::RestoredWithLocks { object, body: None, references: Some(references), began },
+        }
+    }
+}
 
 impl Moves {
     pub(super) async fn restore_object(
@@ -38,13 +73,42 @@ impl Moves {
         account: AccountId,
         wanted: RestoreObject,
     ) -> Result<ObjectRestore, MoveError> {
-        self.restore_one(account, wanted, self.cell.index.replica().version() >= V14).await
+        self.restore_one(account, wanted, BackupLocks::Dropped, self.cell.index.replica().version() >= V14).await
+    }
+
+    pub(super) async fn answer_about_locks(&self, account: AccountId, call: LockCall) -> Bytes {
+        match call {
+            LockCall::Check { bucket } => encode(self.check_lock_support(account, &bucket).await),
+            LockCall::Restore(wanted) => encode(self.restore_with_locks(account, *wanted).await),
+        }
+    }
+
+    async fn restore_with_locks(&self, account: AccountId, wanted: RestoreObject) -> Result<ObjectRestore, MoveError> {
+        self.check_lock_support(account, &wanted.bucket).await?;
+        self.restore_one(account, wanted, BackupLocks::Kept, true).await
+    }
+
+    async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), MoveError> {
+        let view = self.serving(account).await?;
+        if self.cell.index.replica().version() < V15 {
+            let why = format!("restoring locks needs index format {V15}; finish upgrading the cell");
+            return Err(Failure::Permanent(why).into());
+        }
+
+        let bucket = view.bucket(name)?.filter(|bucket| bucket.owner == account).ok_or(Refusal::NoSuchBucket)?;
+        if bucket.mode.object_lock.is_none() {
+            let why =
+                format!("bucket {name} does not have Object Lock; enable it, or specify another bucket with --into");
+            return Err(Failure::Permanent(why).into());
+        }
+        Ok(())
     }
 
     async fn restore_one(
         &self,
         account: AccountId,
         wanted: RestoreObject,
+        locks: BackupLocks,
         may_share: bool,
     ) -> Result<ObjectRestore, MoveError> {
         let RestoreObject { bucket, key, object: described, body, began, verified, secrets } = wanted;
@@ -67,9 +131,7 @@ impl Moves {
             Some(Found::Marker(marker)) => (None, Some(marker.id.written())),
             Some(Found::Old(_)) | None => (None, None),
         };
-        let equal = current.as_ref().filter(|current| {
-            (current.etag, &current.marks.tags) == (object.etag, &object.marks.tags) && current.has_headers_of(&object)
-        });
+        let equal = current.as_ref().filter(|current| locks.is_restored(current, &object, self.cell.env.clock.wall()));
         if keys.is_none()
             && let Some(why) = self.unusable_key(&view, account, &object, current.is_some() && equal.is_none()).await?
         {
@@ -91,11 +153,10 @@ impl Moves {
         if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object
             && may_share
         {
+            let received = locks.with_shared_blobs(began);
             if keys.is_some() {
-                return self
-                    .take_shared(account, incoming, BTreeMap::new(), keys, began)
-                    .await
-                    .map(ObjectRestore::Storing);
+                let receipt = self.take_shared(account, incoming, BTreeMap::new(), keys, received).await?;
+                return Ok(ObjectRestore::Storing(receipt));
             }
 
             let segments = segments.clone();
@@ -106,10 +167,9 @@ impl Moves {
                 Some((None, _)) => {}
                 None => local.clear(),
             }
-            return self.take_shared(account, incoming, local, None, began).await.map(ObjectRestore::Storing);
+            return self.take_shared(account, incoming, local, None, received).await.map(ObjectRestore::Storing);
         }
-        let restored = |object, body| Received::Restored { object, body, began };
-        self.take(account, incoming, keys, restored).await.map(ObjectRestore::Storing)
+        self.take(account, incoming, keys, locks.with_own_blobs(began)).await.map(ObjectRestore::Storing)
     }
 
     /// The account key of an SSE-S3 object in a backup, unless the account still has that key.
@@ -145,7 +205,7 @@ impl Moves {
 
     /// Serves control planes of earlier builds. They cannot skip an object, nor continue a verification.
     pub(super) async fn put_back(&self, account: AccountId, wanted: RestoreObject) -> Result<Receipt, MoveError> {
-        match self.restore_one(account, wanted, false).await? {
+        match self.restore_one(account, wanted, BackupLocks::Dropped, false).await? {
             ObjectRestore::Storing(receipt) => Ok(receipt),
             ObjectRestore::Intact { .. } => Ok(Receipt::Imported(self.status(account).await?)),
             ObjectRestore::Skipped(why) => Err(Failure::Permanent(why).into()),

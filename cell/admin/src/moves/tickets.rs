@@ -17,6 +17,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::moves::EXPORTED_BLOBS_KEPT;
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
+    backup::LockCall,
     call::{Call, Failure},
     discard::RESTORE_FOLLOWER,
     ticket::{Claims, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
@@ -116,7 +117,7 @@ impl Moves {
             let is_replica = matches!(call, Call::Queued { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
             self.key = TransferKey::of_pair(&self.shared_secret(peer).await?, (!is_replica).then_some(account));
         }
-        if let Call::RestoreObject(wanted) = &call
+        if let Call::RestoreObject(wanted) | Call::Locks(LockCall::Restore(wanted)) = &call
             && let Some(secrets) = wanted.secrets.clone()
         {
             self.key = TransferKey::of(caller.key.open(account, secrets)?.0);

@@ -17,6 +17,7 @@ use crate::{
     replication::{self, LatestJob, Received, ReplicationCommand, Selected, Settlement, Status},
     resend::Resend,
     restrictions::ItemKind,
+    unsent::Locks,
     version::{Marker, Marks, Version, VersionId, VersionName},
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -35,10 +36,16 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicationCommand) -> Decisio
                 Received::Unsent { object, body } => write::unsent::keep(draft, to, read(object)?, body)?,
                 Received::Marker(id) => marker(draft, to, id)?,
                 Received::Restored { object, body, began } => {
-                    restored(draft, to, read(object)?, Content::New(body), began)?;
+                    restored(draft, to, read(object)?, Content::New(body), Locks::default(), began)?;
                 }
                 Received::RestoredShared { object, references, began } => {
-                    restored(draft, to, read(object)?, Content::Shared(&references), began)?;
+                    restored(draft, to, read(object)?, Content::Shared(&references), Locks::default(), began)?;
+                }
+                Received::RestoredWithLocks { object, body, references, began } => {
+                    let object = read(object)?;
+                    let content = references.as_ref().map_or(Content::New(body), Content::Shared);
+                    let locks = Locks::of(&object.marks, draft.time());
+                    restored(draft, to, object, content, locks, began)?;
                 }
             }
         }
@@ -84,6 +91,7 @@ fn restored(
     (at, state): (At<'_>, BucketState),
     object: Object,
     content: Content<'_>,
+    Locks { retention, legal_hold }: Locks,
     began: Timestamp,
 ) -> Decision<()> {
     let current = draft.get(&objects::row(at.bucket, at.key))?;
@@ -98,7 +106,8 @@ fn restored(
     super::timers::pause_deletion_of_key(draft, state.owner, &object)?;
     let kinds = [ItemKind::ObjectTags, ItemKind::ObjectProtection];
     restrictions::objects::restrict_revived(draft, state.owner, &state.name, &kinds, object.modified)?;
-    let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
+    let object =
+        Object { marks: Marks { tags: object.marks.tags, retention, legal_hold, ..Marks::default() }, ..object };
     write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
         writer.keeping_history(at.key, |writer| writer.put(at.key, &Condition::default(), object, content)).map(drop)
     })?;

@@ -85,6 +85,10 @@ fn has_object_of_format_14(command: &Command) -> bool {
     matches!(version, Received::Replica { object, .. } | Received::Restored { object, .. } if object.first() == Some(&V14))
 }
 
+fn restores_locks(command: &Command) -> bool {
+    matches!(command, Command::Replica(ReplicationCommand::Receive { version: Received::RestoredWithLocks { .. }, .. }))
+}
+
 fn of_move(command: &MoveCommand) -> u8 {
     match command {
         // The rows of a page are in the formats of the cell that they come from.
@@ -112,6 +116,7 @@ impl Record for Envelope {
     fn version(&self) -> u8 {
         match &self.command {
             Command::Recovery(_) | Command::Restrict(..) | Command::Resend(..) => V15,
+            command if restores_locks(command) => V15,
             command if self.cause.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
             Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,

@@ -6,9 +6,9 @@ use crate::{
     command::{Command, Envelope},
     keys,
     manifest::Source,
-    record::{Object, Segment},
+    record::{BucketId, Object, Segment},
     relocation::{Ancestry, Ranges},
-    replication::Status,
+    replication::{Received, ReplicationCommand, Status},
     resend::Deliveries,
     restrictions::{Item, ItemKind, Paused, RestrictCommand, StoredRestriction, Withdrawn},
 };
@@ -83,4 +83,16 @@ fn add_restrictions(lines: &mut Lines, account: AccountId) {
         let command = Command::Restrict(account, command);
         lines.add(name, &Envelope { time: Timestamp(3), request: None, routed: None, cause: None, command });
     }
+}
+
+#[test]
+fn restore_with_locks_needs_format_15() {
+    let time = Timestamp(3);
+    let version = Received::RestoredWithLocks { object: vec![1].into(), body: None, references: None, began: time };
+    let command = Command::Replica(ReplicationCommand::Receive { bucket: BucketId(1), key: "k".into(), version });
+
+    let mut lines = Lines(Vec::new());
+    lines.add("Command.RestoredWithLocks", &Envelope { time, request: None, routed: None, cause: None, command });
+
+    assert_eq!(lines.0, ["Command.RestoredWithLocks 0f030000290001016b060101000003"]);
 }

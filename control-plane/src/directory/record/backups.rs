@@ -1,7 +1,9 @@
 //! Records of the backups of accounts, and of restores from them.
 
+use crate::directory::format::{Record, V11, V13};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{CellId, Epoch, Timestamp};
+use bulkhead_replica::later_fields;
 use serde::{Deserialize, Serialize};
 
 /// When the backup target or one of its options was last set. Since version 13.
@@ -32,4 +34,13 @@ pub struct RestoreRecord {
     pub restore: BackupRestore,
     /// The cell that gets a copy, and the epoch at which that begins. `None` if objects are restored.
     pub copy: Option<(CellId, Epoch)>,
+    /// Objects are restored with their retention and legal holds.
+    pub keeps_locks: bool,
+}
+
+impl Record for RestoreRecord {
+    const WHAT: &'static str = "restore";
+    const NEWEST: u8 = V13;
+
+    later_fields! { |_| V11; keeps_locks: V13 }
 }

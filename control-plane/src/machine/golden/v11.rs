@@ -120,7 +120,11 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
     lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true, is_unusable: false });
     lines.add(
         "RestoreRecord",
-        &RestoreRecord { restore: restore(Restored::Account { to: Some(cell()) }), copy: Some((cell(), Epoch(2))) },
+        &RestoreRecord {
+            restore: restore(Restored::Account { to: Some(cell()) }),
+            copy: Some((cell(), Epoch(2))),
+            keeps_locks: false,
+        },
     );
     let objects =
         restore(Restored::Objects { bucket: "b".into(), prefix: "p".into(), is_one_key: true, into: "i".into() });
@@ -131,7 +135,7 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         BackupCommand::StopBackups { accounts: vec![account] },
         BackupCommand::NoteBackup { account, seen: Timestamp(1), ended: Ok(point), next: AT },
         BackupCommand::ForgetBackups { account },
-        BackupCommand::BeginRestore(RestoreRecord { restore: objects, copy: None }),
+        BackupCommand::BeginRestore { restore: objects, copy: None },
         BackupCommand::NoteRestore { account, began: AT, outcome, ends: true },
         BackupCommand::RefuseDrill { why: "w".into() },
     ] {

@@ -56,7 +56,12 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
                 put(set, account, None);
             }
         }
-        BackupCommand::BeginRestore(record) => return begin(set, record),
+        BackupCommand::BeginRestore { restore, copy } => {
+            return begin(set, RestoreRecord { restore, copy, keeps_locks: false });
+        }
+        BackupCommand::BeginRestoreWithLocks(restore) => {
+            return begin(set, RestoreRecord { restore, copy: None, keeps_locks: true });
+        }
         BackupCommand::NoteRestore { account, began, outcome, ends } => {
             note_restore(set, &mut plan, (account, began), outcome, ends)?;
         }
@@ -152,7 +157,12 @@ fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
         (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} already has account {id} or a copy of it"),
         _ => {
             record.restore.began = set.time();
-            set.audit(format!("restore of account {id}"), None, Some(&(&record.restore.what, record.restore.point.at)));
+            let target = if record.keeps_locks { "restore with locks" } else { "restore" };
+            set.audit(
+                format!("{target} of account {id}"),
+                None,
+                Some(&(&record.restore.what, record.restore.point.at)),
+            );
             set.put_or_delete(keys::of_account(keys::RUNNING_RESTORES, id), Some(&record));
             return Ok(Done::Ok);
         }

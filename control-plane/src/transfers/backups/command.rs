@@ -3,10 +3,9 @@
 use crate::directory::{
     command::CommandSet,
     format::{V11, V12, V13},
-    record::backups::RestoreRecord,
 };
-use bulkhead_api::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome};
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +35,10 @@ pub enum BackupCommand {
         account: AccountId,
     },
     /// The restore's start time is set to the command's timestamp.
-    BeginRestore(RestoreRecord),
+    BeginRestore {
+        restore: BackupRestore,
+        copy: Option<(CellId, Epoch)>,
+    },
     /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `ends` is set.
     NoteRestore {
         account: AccountId,
@@ -61,6 +63,8 @@ pub enum BackupCommand {
         account: AccountId,
         names: Vec<String>,
     },
+    /// Like `BeginRestore`, for objects that keep their retention and legal holds.
+    BeginRestoreWithLocks(BackupRestore),
 }
 
 impl CommandSet for BackupCommand {
@@ -68,7 +72,7 @@ impl CommandSet for BackupCommand {
 
     fn version(&self) -> u8 {
         match self {
-            Self::ReserveNames { .. } => V13,
+            Self::ReserveNames { .. } | Self::BeginRestoreWithLocks(_) => V13,
             Self::ReplaceBackup { .. } | Self::KeepDrill { .. } => V12,
             _ => V11,
         }

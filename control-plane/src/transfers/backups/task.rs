@@ -168,12 +168,32 @@ impl Task for RestoreObjects {
     type Report = Report<Restoring>;
 
     fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
+        self.restore(run, false)
+    }
+}
+
+/// Also restores retention and legal holds. This is a separate kind of task, so that older workers decline it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct RestoreLockedObjects(pub RestoreObjects);
+
+impl Task for RestoreLockedObjects {
+    const KIND: &'static str = "restore-locked-objects";
+    const RUNS_UNATTENDED: bool = false;
+    type Report = Report<Restoring>;
+
+    fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
+        self.0.restore(run, true)
+    }
+}
+
+impl RestoreObjects {
+    fn restore(self, run: Run<Report<Restoring>>, keeps_locks: bool) -> Running<Restoring> {
         Box::pin(async move {
             let ([link], mut outcome) = (run.links()?, RestoreOutcome::default());
             let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
             let reader = Reader::new(&archive, &chain, link, run.pace.clone(), true);
             let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
-            let result = reader.put_back(&self.wanted, &mut outcome, &progress).await;
+            let result = reader.put_back(&self.wanted, keeps_locks, &mut outcome, &progress).await;
             let state = Restoring { outcome, has_found_damage: reader.has_found_damage(), lost: None };
             Ok(Report { state, result, gaps: archive.gaps() })
         })

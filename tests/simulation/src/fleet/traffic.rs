@@ -113,6 +113,7 @@ fn carries_data(call: &Call) -> bool {
             | Call::Restore { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreObject(_)
+            | Call::Locks(bulkhead_moves::backup::LockCall::Restore(_))
             | Call::Queued { .. }
             | Call::Deliver { .. }
             | Call::Undo(UndoCall::Export { .. } | UndoCall::Import { .. })

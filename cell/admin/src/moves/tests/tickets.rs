@@ -173,6 +173,7 @@ async fn no_ticket_allows_a_fence_a_deletion_or_the_calls_of_another_job() {
         Grant::ReceiveUnsent,
         Grant::ReadDamaged,
         Grant::RepairDamaged,
+        Grant::RestoreLockedObjects { bucket: BUCKET.into() },
     ] {
         let link = cell.worker(1, grant, None).await;
         for call in &forbidden {

@@ -9,7 +9,7 @@ use bulkhead_api::RestoreOutcome;
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::{
     Link, Pace,
-    backup::{Described, ObjectRestore, RestoreObject, parse_id},
+    backup::{Described, LockCall, ObjectRestore, RestoreObject, parse_id},
     call::{Blob, Call, Chunk, Failure, Receipt, Status},
     complete,
     ticket::SealedKey,
@@ -192,6 +192,7 @@ impl<'r> Reader<'r> {
     pub async fn put_back(
         &self,
         wanted: &Selection,
+        keeps_locks: bool,
         outcome: &mut RestoreOutcome,
         progress: Progress<'_>,
     ) -> Result<(), BackupError> {
@@ -213,7 +214,7 @@ impl<'r> Reader<'r> {
             let (mut puts, mut first) = (Vec::new(), BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new());
             for (key, object) in objects.filter_map(|(key, object)| Some((key, object.as_ref()?))) {
                 let earlier: Vec<_> = object.blobs.iter().filter_map(|blob| first.get(&blob.id).cloned()).collect();
-                let put = self.put(&page, &bodies, wanted, (key, object));
+                let put = self.put(&page, &bodies, wanted, keeps_locks, (key, object));
                 let put = join_all(earlier).then(move |_| put).boxed().shared();
                 for blob in &object.blobs {
                     first.entry(&blob.id).or_insert_with(|| put.clone());
@@ -257,6 +258,7 @@ impl<'r> Reader<'r> {
         page: &Page,
         bodies: &BTreeMap<u128, Bytes>,
         wanted: &Selection,
+        keeps_locks: bool,
         (key, object): (&str, &Described),
     ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
@@ -266,7 +268,14 @@ impl<'r> Reader<'r> {
         let link = self.link.fork();
         loop {
             let since = self.pace.clock.now();
-            match link.call(&Call::RestoreObject(Box::new(call.clone()))).await? {
+            let object_call = Box::new(call.clone());
+            let request = if keeps_locks {
+                Call::Locks(LockCall::Restore(object_call))
+            } else {
+                Call::RestoreObject(object_call)
+            };
+
+            match link.call(&request).await? {
                 ObjectRestore::Storing(receipt) => {
                     return self.send_chunks(page, &link, receipt).await.map(|_| Ok(object.size));
                 }

@@ -30,7 +30,7 @@ use crate::{
             },
             command::BackupCommand,
             plan::{history, propose, target},
-            task::{Report, RestoreAccount, RestoreObjects, Restoring},
+            task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, Restoring},
         },
         moves::plan::pace,
         standbys::{
@@ -105,11 +105,8 @@ async fn unless_cancelled<T>(
     }
 }
 
-async fn attempt(
-    cx: &Context,
-    RestoreRecord { restore, copy }: &RestoreRecord,
-    outcome: &mut RestoreOutcome,
-) -> Result<(), BackupError> {
+async fn attempt(cx: &Context, record: &RestoreRecord, outcome: &mut RestoreOutcome) -> Result<(), BackupError> {
+    let RestoreRecord { restore, copy, .. } = record;
     let (account, has_failed) = (restore.account_id, outcome.failed.is_some());
     let cell = match copy {
         Some((cell, _)) => Some(cell.clone()),
@@ -125,7 +122,7 @@ async fn attempt(
         return if has_failed { Ok(()) } else { Err(gone) };
     };
     let Some((_, began)) = *copy else {
-        let read = read_backup(cx, (restore, None), &link, outcome);
+        let read = read_backup(cx, record, &link, outcome);
         return unless_cancelled(cx, account, read.boxed()).await.map(drop);
     };
     let is_drill = matches!(restore.what, Restored::Drill { .. });
@@ -144,7 +141,7 @@ async fn attempt(
     link.order(Order::Prepare { began, keeps: None }, terms).await?;
     // The follower would expire during a long outage, and the copy could then be neither compared nor deleted.
     link.call::<()>(&Call::Pin { follower: FOLLOWER.into() }).await?;
-    let read = read_backup(cx, (restore, Some(began)), &link, outcome);
+    let read = read_backup(cx, record, &link, outcome);
     let (chain, taken) = unless_cancelled(cx, account, read.boxed()).await?;
     if is_drill {
         return Ok(standby::forget(&link).await?);
@@ -169,7 +166,7 @@ async fn open(cx: &Context) -> Result<Archive, BackupError> {
 /// Damage and a failed drill end the chain, so that no further backup depends on it.
 async fn read_backup(
     cx: &Context,
-    (restore, copy): (&BackupRestore, Option<Epoch>),
+    RestoreRecord { restore, copy, keeps_locks }: &RestoreRecord,
     link: &Link,
     outcome: &mut RestoreOutcome,
 ) -> Result<(Chain, Vec<String>), BackupError> {
@@ -179,15 +176,15 @@ async fn read_backup(
     let mut transfer = Transfer { cx, restore, archive: &archive, has_found_damage: false };
     let read = async {
         if let Restored::Objects { bucket, prefix, is_one_key, into } = restore.what.clone() {
-            let access = access(link, Grant::RestoreObjects { bucket: into.clone() });
             let chain = archive.handle(&chain);
             let secrets =
                 cx.cells.seal_backup_key(&link.cell, account, &archive.secrets(&chain)?).await.map_err(unavailable)?;
             let wanted = Selection { bucket, prefix, is_one_key, into, began: restore.began, secrets };
-            let job = cx.dispatcher.job(account, vec![access], RestoreObjects { chain, wanted });
-            return transfer.follow(job, outcome).await.map(|_| Vec::new());
+            let task = RestoreObjects { chain, wanted };
+            return transfer.restore_objects(link, task, *keeps_locks, outcome).await.map(|()| Vec::new());
         }
-        let began = copy.ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
+        let &(_, began) =
+            copy.as_ref().ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
         transfer.import((link, &chain), began, outcome).await?;
         let taken = compare(cx, (link, &chain), restore, outcome).await?;
         if is_drill {
@@ -228,6 +225,25 @@ struct Transfer<'t> {
 }
 
 impl Transfer<'_> {
+    async fn restore_objects(
+        &mut self,
+        link: &Link,
+        task: RestoreObjects,
+        keeps_locks: bool,
+        outcome: &mut RestoreOutcome,
+    ) -> Result<(), BackupError> {
+        let bucket = task.wanted.into.clone();
+        if keeps_locks {
+            let access = access(link, Grant::RestoreLockedObjects { bucket });
+            let job = self.cx.dispatcher.job(link.account, vec![access], RestoreLockedObjects(task));
+            self.follow(job, outcome).await.map(drop)
+        } else {
+            let access = access(link, Grant::RestoreObjects { bucket });
+            let job = self.cx.dispatcher.job(link.account, vec![access], task);
+            self.follow(job, outcome).await.map(drop)
+        }
+    }
+
     /// Fills the copy. A page is imported only once, so its damaged objects are recorded before a worker may skip them.
     async fn import(
         &mut self,

@@ -111,7 +111,8 @@ impl Upkeep {
         let new = self.new_accounts(&cx.directory, &plan.scopes)?;
         plan::start(cx, &new).await.inspect_err(|_| self.accounts.reset())?;
         let Some(account) = self.next_drill(cx, plan)? else { return Ok(()) };
-        let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false };
+        let wanted =
+            BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false, keep_locks: false };
         if let Err(failure) = plan::begin(cx, account, wanted).await {
             propose(cx, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) })
                 .await?;

@@ -1,6 +1,7 @@
 //! Selects the backup and the destination cell for a restore or drill, and records the operation in the directory.
 
 pub mod history;
+mod locks;
 pub mod target;
 
 use super::{
@@ -30,9 +31,12 @@ pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";
 /// Says why the account cannot be restored in this way.
 pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
     cx.relies_on_directory().await?;
-    let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
+    let BeginBackupRestore { at, mut what, skip_damaged, keep_locks } = wanted;
     let mut archive = archive(cx).await?;
     let known = check(cx, id, &what).await?;
+    if keep_locks {
+        locks::check(cx, id, &what).await?;
+    }
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(cx, id).await?;
     let events = history::events(&cx.directory.view().await?, id)?;
@@ -87,7 +91,12 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     };
     let (began, outcome) = (cx.env.clock.wall(), RestoreOutcome::default());
     let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
-    Ok(propose(cx, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
+    let command = if keep_locks {
+        BackupCommand::BeginRestoreWithLocks(restore)
+    } else {
+        BackupCommand::BeginRestore { restore, copy }
+    };
+    Ok(propose(cx, command).await?)
 }
 
 /// The latest backup up to `at`. The order of chains counts, not that of dates: after a failover, an unreachable worker may complete a backup of the

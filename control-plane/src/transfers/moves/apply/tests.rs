@@ -4,7 +4,7 @@ use crate::{
     directory::{
         command::{Command, DisasterCommand, Outcome, Refusal},
         read,
-        record::{Certified, backups::RestoreRecord, moves::CopyState},
+        record::{Certified, moves::CopyState},
     },
     machine::tests::{Fleet, account, cell},
     transfers::{backups::command::BackupCommand, moves::command::MoveCommand},
@@ -154,7 +154,7 @@ fn draining_during_a_restore() -> Fleet {
         outcome: RestoreOutcome::default(),
     };
     fleet.ok(MoveCommand::BeginDrain { cell: cell("c2") });
-    fleet.ok(BackupCommand::BeginRestore(RestoreRecord { restore, copy: Some((cell("c2"), Epoch(1_001))) }));
+    fleet.ok(BackupCommand::BeginRestore { restore, copy: Some((cell("c2"), Epoch(1_001))) });
     fleet
 }
 
