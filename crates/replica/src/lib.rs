@@ -18,6 +18,7 @@ mod apply;
 mod digests;
 mod directory;
 mod divergence;
+mod expelled_state;
 mod expulsion;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -53,4 +54,5 @@ pub use memory::{MemoryDisk, MemoryStore};
 pub use reports::ReportPart;
 pub use resources::Resources;
 pub use slots::Slot;
+pub use store::SharedState;
 pub use store::View;

@@ -28,8 +28,8 @@ mod view;
 pub(crate) use damage::DamageRecord;
 pub use engine::StoreMemory;
 pub(crate) use engine::{Database, Make, Stall};
-pub(crate) use overlay::Overlay;
-pub use view::View;
+pub(crate) use overlay::{Overlay, OwnedOverlay};
+pub use view::{SharedState, View};
 
 use crate::{
     machine::{Family, Observer, StoreError},

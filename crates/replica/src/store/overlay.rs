@@ -2,6 +2,7 @@
 //!
 //! Commands of a batch see what earlier commands did; the database sees the batch as one write.
 
+use super::View;
 use crate::{
     limits::{APPLY_CACHED_ROWS_MAX, APPLY_CACHED_VALUE_BYTES_MAX},
     machine::{Cursor, Family, Mutation, Reader, StoreError},
@@ -105,6 +106,48 @@ impl Reader for Overlay<'_> {
 
     fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
         self.merged(family, self.base.cursor_before(family, end))
+    }
+}
+
+/// A view with changes that are never written.
+pub(crate) struct OwnedOverlay {
+    base: View,
+    families: BTreeMap<u8, (Family, Changes)>,
+    deleted: Vec<DeletedRange>,
+    nothing: Changes,
+}
+
+impl OwnedOverlay {
+    /// Keeps the changes that `change` makes on top of `base`.
+    pub fn build(
+        base: View,
+        change: impl FnOnce(&mut Overlay<'_>) -> Result<(), StoreError>,
+    ) -> Result<Self, StoreError> {
+        let mut overlay = Overlay::new(&base);
+        change(&mut overlay)?;
+
+        let Overlay { families, deleted, nothing, .. } = overlay;
+        Ok(Self { base, families, deleted, nothing })
+    }
+
+    fn changes(&self, family: Family) -> &Changes {
+        self.families.get(&family.index).map_or(&self.nothing, |(_, changes)| changes)
+    }
+}
+
+impl Reader for OwnedOverlay {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self.changes(family).get(key) {
+            Some(change) => Ok(change.clone()),
+            None if end_of_deletion(&self.deleted, family, key).is_some() => Ok(None),
+            None => self.base.get(family, key),
+        }
+    }
+
+    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+        let base = self.base.cursor(family);
+        let changes = self.changes(family);
+        Box::new(Merged { base, family, deleted: &self.deleted, changes, ahead: None, on: On::Nothing })
     }
 }
 

@@ -31,9 +31,13 @@ mod owned {
 /// An immutable state at one applied index. Cheap, but the data it shows cannot be deleted meanwhile, so do not keep it for long.
 pub struct View(Shown);
 
+/// An immutable state of which there can be several views.
+pub type SharedState = Arc<dyn Reader + Send + Sync>;
+
 enum Shown {
     Rocks(Owned),
     Memory(Arc<MemoryStore>),
+    Shared(SharedState),
 }
 
 impl View {
@@ -42,6 +46,12 @@ impl View {
             Database::Rocks(rocks) => Shown::Rocks(Owned::new(Arc::clone(rocks), |rocks| rocks.db().snapshot())),
             Database::Memory(memory) => Shown::Memory(memory.now()),
         })
+    }
+}
+
+impl From<SharedState> for View {
+    fn from(state: SharedState) -> Self {
+        Self(Shown::Shared(state))
     }
 }
 
@@ -54,6 +64,7 @@ impl Reader for View {
                 Ok(value.map_err(|error| owned.borrow_owner().damage.observe(error))?.map(Bytes::from))
             }
             Shown::Memory(memory) => memory.get(family, key),
+            Shown::Shared(state) => state.get(family, key),
         }
     }
 
@@ -76,6 +87,7 @@ impl View {
                 Box::new(RocksCursor { steps, family, damage: &owned.borrow_owner().damage })
             }
             Shown::Memory(memory) => memory.cursor(family),
+            Shown::Shared(state) => state.cursor(family),
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     partition::{Group, until},
 };
 use bulkhead_model::NodeId;
-use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, Slot, StoreError};
+use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, Slot, StoreError, View};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -185,6 +185,23 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
         assert_eq!(lost.map(|node| nine.slot(node)), lost.map(Slot::Even));
     };
     nine.with_promotions(scenario).await;
+    nine.group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn expelled_state_includes_entries_that_are_not_known_to_be_committed() {
+    let nine = Nine::formed(3, NEWER).await;
+    let leader = nine.leader().await;
+    let id = leader.status().leader.expect("it leads");
+    assert!(leader.expelled_state().await.is_err(), "a member has no such state");
+
+    nine.isolate(&[id.0]);
+    assert!(leader.propose(put("k", "last"), deadline()).await.is_err());
+    leader.expel(vec![id]).await.expect("saved");
+
+    let state = View::from(leader.expelled_state().await.expect("readable"));
+    assert_eq!(value(&state, "k"), Some("last".into()));
+    assert_eq!(value(&leader.local_view(), "k"), Some("formed".into()));
     nine.group.stop().await;
 }
 
