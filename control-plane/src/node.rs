@@ -5,7 +5,7 @@ use crate::{
     bootstrap::{BootstrapError, BootstrapMode},
     buckets::controller::SettleClaims,
     cell_client::Cells,
-    cell_recovery::controller::{FinishCellRecoveries, WriteCheckpoints},
+    cell_recovery::controller::{FinishCellRecoveries, SaveExpelledWrites, WriteCheckpoints},
     cells::controller::{CellKeeper, LeaveCertifications},
     certification::Certifier,
     config::Config,
@@ -336,6 +336,7 @@ fn start_jobs(
     cx.control(WriteOffCells(cx.clone()));
     cx.control_cells(RescueWrittenOff(cx.clone()));
     cx.control(FinishCellRecoveries::new(cx.clone()));
+    cx.control_cells(SaveExpelledWrites(cx.clone()));
     cx.control_cells(WriteCheckpoints::new(cx.clone()));
     cx.control(ImportRestrictions::new(cx.clone()));
     if probe_seconds > 0 {

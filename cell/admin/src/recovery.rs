@@ -17,11 +17,15 @@ use axum::{
 use bulkhead_cell_index::{
     cell_recovery::{self, RecoveryCommand},
     command::{Command, Envelope},
-    format,
+    format, holdings,
 };
 use bulkhead_model::{
     Timestamp,
     api::cell::{HELD_ACCOUNTS_PER_ANSWER, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+};
+use bulkhead_moves::{
+    rescue::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
+    ticket::PublicKey,
 };
 use http::StatusCode;
 
@@ -30,6 +34,8 @@ pub(super) fn routes() -> Router<Admin> {
         .route("/admin/v1/recovery", post(begin).get(show))
         .route("/admin/v1/recovery/index", get(index_copy))
         .route("/admin/v1/recovery/expel", post(expel).delete(readmit))
+        .route(EXPELLED_INDEX_PATH, get(expelled_index))
+        .route(EXPELLED_KEY_PATH, get(expelled_key))
         .route("/admin/v1/recovery/accounts/{account}", put(resume).delete(mark_checked))
         .route("/admin/v1/recovery/checkpoint", put(write_checkpoint))
         .route("/admin/v1/recovery/finish", post(finish))
@@ -55,6 +61,17 @@ async fn expel(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, Ad
 async fn readmit(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
     admin.in_time(admin.index.replica().readmit()).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn expelled_index(State(admin): State<Admin>) -> Result<Json<ExpelledIndex>, AdminError> {
+    let view = admin.index.of_expelled_node().await?.local();
+    let last_change = view.time()?;
+    let accounts = admin.query_view(view, |view| holdings::account_ids(view.reader())).await?;
+    Ok(Json(ExpelledIndex { accounts, last_change }))
+}
+
+async fn expelled_key(State(admin): State<Admin>) -> Json<PublicKey> {
+    Json(admin.moves.expelled_public_key())
 }
 
 async fn begin(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {

@@ -74,7 +74,9 @@ async fn list_local(
     Query(After { after }): Query<After>,
 ) -> Result<Json<Vec<HeldRestrictions>>, AdminError> {
     let after = after.map(|after| id(&after)).transpose()?;
-    Ok(Json(admin.query_view(admin.index.local(), move |view| read_page(view, after)).await?))
+    let is_expelled = admin.index.replica().is_expelled();
+    let view = if is_expelled { admin.index.of_expelled_node().await?.local() } else { admin.index.local() };
+    Ok(Json(admin.query_view(view, move |view| read_page(view, after)).await?))
 }
 
 fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<HeldRestrictions>, StoreError> {

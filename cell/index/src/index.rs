@@ -12,7 +12,7 @@ use super::{
 };
 use crate::gate::Gate;
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
-use bulkhead_replica::{ProposeError, ReadError, Replica};
+use bulkhead_replica::{ProposeError, ReadError, Replica, SharedState};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -58,18 +58,29 @@ pub struct IndexHandle {
     node: NodeId,
     epochs: Arc<UploadEpochs>,
     gate: Gate,
+    /// If set, all reads return this state.
+    expelled_state: Option<SharedState>,
 }
 
 impl IndexHandle {
     /// A handle for `node` on its replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
         let epochs = Arc::new(UploadEpochs::new(&env.rng));
-        Self { replica, env, node, epochs, gate: Gate::default() }
+        Self { replica, env, node, epochs, gate: Gate::default(), expelled_state: None }
     }
 
     #[must_use]
     pub fn with_gate(self, gate: Gate) -> Self {
         Self { gate, ..self }
+    }
+
+    /// A handle that reads [the last state](Replica::expelled_state) of this expelled node. Nothing that serves tenants
+    /// or deletes data may use it.
+    ///
+    /// # Errors
+    /// When this node is not expelled, or cannot read its index.
+    pub async fn of_expelled_node(&self) -> Result<Self, ReadError> {
+        Ok(Self { expelled_state: Some(self.replica.expelled_state().await?), ..self.clone() })
     }
 
     pub fn gate(&self) -> &Gate {
@@ -136,12 +147,15 @@ impl IndexHandle {
     /// # Errors
     /// When no leader confirms it before `deadline`.
     pub async fn read(&self, deadline: Instant) -> Result<IndexView, ReadError> {
+        if self.expelled_state.is_some() {
+            return Ok(self.local());
+        }
         Ok(IndexView::new(self.replica.view(deadline).await?))
     }
 
     /// This node's own state, which may lag behind: for credentials and metrics.
     pub fn local(&self) -> IndexView {
-        IndexView::new(self.replica.local_view())
+        IndexView::new(self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into))
     }
 
     /// Opens another upload epoch for this node, and closes its epochs without uploads. The first call closes all epochs of earlier

@@ -111,6 +111,7 @@ fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
     }
     if !recovery.nodes_to_replace.is_empty() {
         let nodes = names(cell, &recovery.nodes_to_replace);
+        lines.push("If an expelled node still has its index, start it first, so that its writes are saved.".into());
         lines.push(format!("To restore redundancy, run `bulkhead node replace {nodes} --lost`."));
     }
     lines.join("\n") + "\n"

@@ -7,6 +7,7 @@ mod cell_recovery;
 pub mod damage;
 pub mod disks;
 mod endpoint_status;
+mod expelled;
 mod moves;
 mod recovery;
 mod restrictions;
@@ -460,7 +461,7 @@ impl Cells {
     }
 
     /// A majority of expelled nodes would answer from the old index until they are told.
-    fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
+    pub fn without_expelled(&self, cell: &CellId, mut nodes: Vec<CellNode>) -> Result<Vec<CellNode>, DirectoryError> {
         let restrictions = read::restrictions(&self.directory.local_view(), None)?;
         nodes.retain(|node| !restrictions.is_expelled(cell, node.node));
         Ok(nodes)

@@ -51,6 +51,21 @@ impl Cells {
         Ok(Some(own.tickets.issue(&Claims { account: access.account, grant: access.grant.clone(), peer, expires })))
     }
 
+    /// Like [`Self::ticket`], for a peer that does not use the key of its cell.
+    pub(super) async fn ticket_with_peer(
+        &self,
+        access: &Access,
+        peer: PublicKey,
+        expires: Timestamp,
+    ) -> Result<Option<Ticket>, Failure> {
+        let claims = Claims { account: access.account, grant: access.grant.clone(), peer: Some(peer), expires };
+        Ok(self.pair(&access.cell, None).await?.map(|(own, _)| own.tickets.issue(&claims)))
+    }
+
+    pub(super) async fn public_key(&self, cell: &CellId) -> Result<Option<PublicKey>, Failure> {
+        Ok(self.pair(cell, None).await?.map(|(own, _)| own.public))
+    }
+
     /// A link with the admin token. The cell seals secrets to `peer` if both have public keys.
     pub async fn paired_link(&self, cell: &CellId, account: AccountId, peer: Option<&CellId>) -> Result<Link, Failure> {
         let nodes = self.transfer_addresses(cell).map_err(transient)?.ok_or_else(|| transient(out_of_service(cell)))?;

@@ -1,7 +1,7 @@
-//! The command that records a cell's checkpoint. The format is frozen.
+//! The commands that record a cell's checkpoint and the state of its expelled nodes. The formats are frozen.
 
-use crate::directory::{command::CommandSet, format::V13};
-use bulkhead_model::{CellId, Timestamp};
+use crate::directory::{command::CommandSet, format::V13, record::expelled::ExpelledNode};
+use bulkhead_model::{CellId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The cell has committed the checkpoint `at`.
@@ -22,5 +22,25 @@ impl CommandSet for RecordCheckpoint {
 
     fn name(&self) -> String {
         "RecordCheckpoint".into()
+    }
+}
+
+/// A search of an expelled node has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordExpelledWrites {
+    pub cell: CellId,
+    pub node: NodeId,
+    pub record: ExpelledNode,
+}
+
+impl CommandSet for RecordExpelledWrites {
+    const TAG: Option<u32> = Some(70);
+
+    fn version(&self) -> u8 {
+        V13
+    }
+
+    fn name(&self) -> String {
+        "RecordExpelledWrites".into()
     }
 }

@@ -167,6 +167,11 @@ pub fn checkpoint(cell: &CellId) -> Vec<u8> {
     format!("checkpoint/{cell}").into()
 }
 
+/// Key of `super::record::expelled::ExpelledNode` in `META`.
+pub fn expelled_node(cell: &CellId, node: bulkhead_model::NodeId) -> Vec<u8> {
+    format!("expelled-node/{cell}/{node}").into()
+}
+
 /// Key of an access key.
 pub fn key(key: &AccessKeyId) -> Vec<u8> {
     key.as_str().into()

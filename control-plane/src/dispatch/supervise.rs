@@ -13,8 +13,8 @@ use crate::{
     directory::{AccountWatch, read, rules::cell},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL, TICKET_RETRY_PAUSE},
 };
-use bulkhead_model::AccountId;
-use bulkhead_moves::{Pace, call::Failure, ticket::Grant};
+use bulkhead_model::{AccountId, CellId, NodeId};
+use bulkhead_moves::{Link, Pace, call::Failure, ticket::Grant};
 use std::{convert::Infallible, sync::Arc};
 use tokio::{sync::watch, time::sleep};
 
@@ -94,7 +94,13 @@ impl Supervisor {
                 .filter(|record| cell::runs(&record.state) || returned.is_some());
             let record = record.ok_or_else(|| transient("the cell has been removed or written off").of(id))?;
             let region = record.region(&self.dispatcher.site.default).to_owned();
-            cells.push((region, returned.unwrap_or(record.nodes).iter().map(|node| node.admin).collect()));
+            let addresses = if let Grant::SendExpelled { node } = grant {
+                vec![self.dispatcher.cells.address_of(id, *node).map_err(transient)?]
+            } else {
+                let members = || self.dispatcher.cells.without_expelled(id, record.nodes).map_err(transient);
+                returned.map_or_else(members, Ok)?.iter().map(|node| node.admin).collect()
+            };
+            cells.push((region, addresses));
         }
         // An account that is being restored, or was recovered from its cell, has no recorded regions.
         let recorded = read::account(&view, self.account).map_err(transient)?.map(|known| known.regions);
@@ -111,9 +117,14 @@ impl Supervisor {
         }
         let (expires, mut cells) = (self.dispatcher.env.clock.wall().plus(TICKET_LIFETIME), Vec::new());
         for (access, (_, nodes)) in self.accesses.iter().zip(&route.cells) {
-            let Some(ticket) = self.dispatcher.cells.ticket(access, expires).await.map_err(transient)? else {
-                return Ok(None);
+            let client = &self.dispatcher.cells;
+            let ticket = match self.expelled_source() {
+                Some((cell, node, home)) if home == access => {
+                    Some(client.ticket_from_expelled(cell, node, home, expires).await?)
+                }
+                Some(_) | None => client.ticket(access, expires).await.map_err(transient)?,
             };
+            let Some(ticket) = ticket else { return Ok(None) };
             cells.push(JobCell { cell: access.cell.clone(), account: access.account, nodes: nodes.clone(), ticket });
         }
         Ok(Some(cells))
@@ -193,19 +204,34 @@ impl Supervisor {
             }
             Place::BuiltIn | Place::BuiltInUntilUpgraded => {
                 self.count("built-in");
-                let mut links = Vec::new();
-                for Access { cell, account, peer, .. } in &self.accesses {
-                    // A cell may finish its upgrade during this loop, and both sides must use the same key.
-                    let peer = peer.as_ref().filter(|_| matches!(place, Place::BuiltIn));
-                    let link = self.dispatcher.cells.paired_link(cell, *account, peer).await;
-                    links.push(link.map_err(transient)?);
-                }
+                let links = self.built_in_links(place).await?;
                 let reporter: Reporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
                 let pace = Pace::new(env.clock.clone(), *bytes_per_second, window);
                 let _running = self.kind.spawn(task, links, pace, env, reporter);
                 self.forward(states).await
             }
         }
+    }
+
+    async fn built_in_links(&self, place: &Place) -> Result<Vec<Link>, Failure> {
+        if let Some((cell, node, home)) = self.expelled_source() {
+            return self.dispatcher.cells.links_from_expelled(cell, node, home).await;
+        }
+
+        let mut links = Vec::new();
+        for Access { cell, account, peer, .. } in &self.accesses {
+            // A cell may finish its upgrade during this loop, and both sides must use the same key.
+            let peer = peer.as_ref().filter(|_| matches!(place, Place::BuiltIn));
+            let link = self.dispatcher.cells.paired_link(cell, *account, peer).await;
+            links.push(link.map_err(transient)?);
+        }
+        Ok(links)
+    }
+
+    /// The cell and id of the expelled node that the job reads from, and the access that receives its writes.
+    fn expelled_source(&self) -> Option<(&CellId, NodeId, &Access)> {
+        let [Access { cell, grant: Grant::SendExpelled { node }, .. }, home] = &self.accesses[..] else { return None };
+        Some((cell, *node, home))
     }
 
     fn count(&self, worker: &'static str) {

@@ -66,3 +66,5 @@ pub const WRITTEN_OFF_POLL: Duration = Duration::from_secs(3);
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that still has a node this long after a write-off was probably disconnected at the time.
 pub const WRITTEN_OFF_REMOVAL: Duration = Duration::from_secs(10);
+/// Accounts that the record of an expelled node lists as unsaved. If there are more, all are searched again.
+pub const UNSAVED_ACCOUNTS_MAX: usize = 1_000;

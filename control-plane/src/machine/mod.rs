@@ -17,7 +17,10 @@ use crate::{
     },
     acme::{self, command::AcmeCommand},
     buckets,
-    cell_recovery::{self, command::RecordCheckpoint},
+    cell_recovery::{
+        self,
+        command::{RecordCheckpoint, RecordExpelledWrites},
+    },
     cells::{
         self,
         apply::{life, replacements},
@@ -77,6 +80,7 @@ impl Machine for DirectoryMachine {
             RestoreConfiguration::TAG => run(version, view, command, configuration::restore),
             MergeRestrictions::TAG => run(version, view, command, apply::restrictions::merge),
             RecordCheckpoint::TAG => run(version, view, command, cell_recovery::apply::record_checkpoint),
+            RecordExpelledWrites::TAG => run(version, view, command, cell_recovery::apply::record_expelled_writes),
             MoveCommand::TAG => run(version, view, command, moves::apply::run),
             HostCommand::TAG => run(version, view, command, hosts::apply::run),
             RolloutCommand::TAG => run(version, view, command, rollouts::apply::run),

@@ -5,9 +5,9 @@ use crate::{
     call::{self, Call, Chunk, Failure, Status, Terms},
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
-    ticket::{PEER_HEADER, PublicKey, Ticket},
+    ticket::{EXPELLED_HEADER, PEER_HEADER, PublicKey, Ticket},
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::cell::UndoLog};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLog};
 use bulkhead_service::{
     client::{Client, Endpoints, full},
     fail_point::FailPoint,
@@ -35,6 +35,7 @@ pub struct Link {
     current: Arc<AtomicUsize>,
     ticket: Option<Arc<Mutex<Ticket>>>,
     peer: Option<PublicKey>,
+    expelled_node: Option<NodeId>,
 }
 
 impl Link {
@@ -42,7 +43,16 @@ impl Link {
     pub fn new(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr]) -> Self {
         // Accounts that move at the same time begin with different nodes.
         let first = usize::try_from(account.value() % 1_000).unwrap_or_default();
-        Self { cell, account, client, nodes: nodes.into(), current: Arc::new(first.into()), ticket: None, peer: None }
+        Self {
+            cell,
+            account,
+            client,
+            nodes: nodes.into(),
+            current: Arc::new(first.into()),
+            ticket: None,
+            peer: None,
+            expelled_node: None,
+        }
     }
 
     /// A worker's link. `client` must have no token.
@@ -61,6 +71,16 @@ impl Link {
     #[must_use]
     pub fn paired(self, peer: PublicKey) -> Self {
         Self { peer: Some(peer), ..self }
+    }
+
+    /// Makes calls with the admin token read the index of an expelled node, which must be the link's only node.
+    #[must_use]
+    pub fn to_expelled(self, node: NodeId) -> Self {
+        Self { expelled_node: Some(node), ..self }
+    }
+
+    pub fn expelled_node(&self) -> Option<NodeId> {
+        self.expelled_node
     }
 
     /// A link that makes its own choice of a node, for calls that run side by side.
@@ -175,6 +195,9 @@ impl Link {
                 request
                     .headers_mut()
                     .insert(PEER_HEADER, HeaderValue::try_from(hex::encode(peer)).expect("hex digits"));
+            }
+            if let Some(NodeId(node)) = self.expelled_node {
+                request.headers_mut().insert(EXPELLED_HEADER, node.into());
             }
             let answer = self.client.call(request, patience, MESSAGE_BYTES_MAX).await;
             let answer = answer.map_err(|error| Failure::Transient(error.to_string()))?;

@@ -9,11 +9,24 @@ use crate::{
     limits::{CALL_TIMEOUT, RESCUES_AT_ONCE},
     transfer,
 };
-use bulkhead_model::Timestamp;
+use bulkhead_model::{AccountId, Timestamp};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+/// A `GET` of this path on an expelled node returns [`ExpelledIndex`] as JSON.
+pub const EXPELLED_INDEX_PATH: &str = "/admin/v1/recovery/expelled";
+/// A `GET` of this path returns the [key](crate::ticket::PublicKey) that an expelled node uses until it restarts.
+pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
+
+/// The index of a node that a recovery has expelled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpelledIndex {
+    /// The accounts that were served or fenced.
+    pub accounts: Vec<AccountId>,
+    pub last_change: Timestamp,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {

@@ -12,7 +12,7 @@ use crate::{
     rescue,
     undo::UndoCall,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, Timestamp};
 use bulkhead_service::{auth::Token, env::Rng};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use ring::{
@@ -26,6 +26,8 @@ use std::fmt;
 pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
 /// Carries the peer's [`PublicKey`], in hex, on a call with the admin token. Ignored on a call with a ticket.
 pub const PEER_HEADER: &str = "x-bulkhead-peer-key";
+/// Carries a node id on a call with the admin token, which then has only the rights of [`Grant::SendExpelled`].
+pub const EXPELLED_HEADER: &str = "x-bulkhead-expelled-node";
 const SCHEME: &str = "Ticket ";
 
 /// The X25519 key to which other cells seal secrets for a cell.
@@ -40,18 +42,36 @@ impl PublicKey {
 /// One side of one kind of job. Add new variants only at the end, because cells running other builds decode them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grant {
-    Export { follower: String },
-    Import { began: Epoch },
-    SendReplicas { job: u64 },
+    Export {
+        follower: String,
+    },
+    Import {
+        began: Epoch,
+    },
+    SendReplicas {
+        job: u64,
+    },
     ReceiveReplicas,
-    Backup { follower: String },
-    Restore { began: Epoch },
-    RestoreObjects { bucket: String },
+    Backup {
+        follower: String,
+    },
+    Restore {
+        began: Epoch,
+    },
+    RestoreObjects {
+        bucket: String,
+    },
     SendUnsent,
     ReceiveUnsent,
     ReadDamaged,
     RepairDamaged,
-    RestoreLockedObjects { bucket: String },
+    RestoreLockedObjects {
+        bucket: String,
+    },
+    /// Like [`Self::SendUnsent`], but from the index of one node that a recovery has expelled.
+    SendExpelled {
+        node: NodeId,
+    },
 }
 
 impl Grant {
@@ -66,12 +86,11 @@ impl Grant {
                 | Self::RestoreLockedObjects { .. }
                 | Self::ReceiveUnsent
         );
+        let sends_unsent = matches!(self, Self::SendUnsent | Self::SendExpelled { .. });
         match call {
             Call::Status => true,
             Call::Sum | Call::Prove => exports || imports || backs_up || restores,
-            Call::ReadChunk { .. } => {
-                exports || backs_up || matches!(self, Self::SendReplicas { .. } | Self::SendUnsent)
-            }
+            Call::ReadChunk { .. } => exports || backs_up || sends_unsent || matches!(self, Self::SendReplicas { .. }),
             Call::WriteChunk { .. } | Call::Commit { .. } => imports || restores || stores_objects,
             Call::Export { follower, .. }
             | Call::ExportProven { follower, .. }
@@ -95,7 +114,7 @@ impl Grant {
             Call::Deliver { .. } => *self == Self::ReceiveReplicas,
             Call::Rescue(
                 rescue::Call::Candidates { .. } | rescue::Call::Read { .. } | rescue::Call::ReadFlattened { .. },
-            ) => *self == Self::SendUnsent,
+            ) => sends_unsent,
             Call::Rescue(rescue::Call::Lacking(_) | rescue::Call::Store { .. }) => *self == Self::ReceiveUnsent,
             Call::Damage(call) => self.allows_damage_call(call),
             // With a key of its own choice, a worker could open the account's secrets.

@@ -1,11 +1,15 @@
 """Nodes that a recovery of their cell has expelled start again with their index."""
 
+from pathlib import Path
+
 import pytest
+from support.coded import MIB, coded
 from support.disasters import health, recover_from_third_node, stop_third_node
 from support.errors import DENIED, outcome
 from support.fleet import DEADLINE_SECONDS, one_cell, wait
 from support.identities import create_user
 from support.policies import allow, policy
+from support.processes import processes
 from support.unsent import merge
 
 pytestmark = pytest.mark.release
@@ -14,6 +18,10 @@ pytestmark = pytest.mark.release
 def start_expelled_nodes(fleet, cell):
     fleet.run("node", "start", "--wait=0", f"{cell}-1", f"{cell}-2")
     wait("the expulsion", lambda: health(fleet).count("cannot rejoin") == 2)
+
+
+def unsent_keys(fleet, account):
+    return sorted(version["key"] for version in fleet.json("account", "unsent", account.id)["kept"])
 
 
 @one_cell
@@ -33,7 +41,92 @@ def test_revocation_that_only_expelled_nodes_have_applies_when_they_start(fleet,
 
     wait("the revocation", lambda: outcome(leaver.s3.list_buckets) == DENIED)
     colleague.s3.list_buckets()
-    assert "writes that only this node has are missing" in health(fleet)
+
+
+@one_cell
+def test_writes_that_only_expelled_nodes_have_are_saved_while_the_cell_serves(fleet, account):
+    account.bucket("data")
+    bodies = account.fill("data", 1, prefix="old")
+    stop_third_node(fleet, "c1")
+    lost = account.fill("data", 2, prefix="large") | account.fill("data", 2, size=100, prefix="small")
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    recover_from_third_node(fleet, "c1")
+    bodies |= wait("a write", lambda: account.fill("data", 1, size=100, prefix="later"))
+    assert sorted(one["Key"] for one in account.s3.list_objects_v2(Bucket="data")["Contents"]) == sorted(bodies)
+
+    start_expelled_nodes(fleet, "c1")
+
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+    wait("the advice", lambda: f"account unsent {account.id}" in health(fleet))
+    assert unsent_keys(fleet, account) == sorted(lost)
+    fleet.run("node", "replace", "c1-1", "c1-2", "--lost")
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", bodies | lost)
+
+
+@one_cell
+def test_expelled_node_is_kept_while_a_write_lacks_its_body(fleet, account):
+    account.bucket("data")
+    stop_third_node(fleet, "c1")
+    lost = account.fill("data", 1, prefix="large") | account.fill("data", 1, size=100, prefix="small")
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    recover_from_third_node(fleet, "c1")
+    assert "Start the node to save them" in fleet.fails("node", "replace", "c1-1")
+    for extent in Path(fleet.data, "cells", "c1", "1").rglob("*.extent"):
+        extent.unlink()
+
+    fleet.run("node", "start", "--wait=0", "c1-1")
+
+    wait("the report", lambda: "1 write cannot be copied; the first is data/large0" in health(fleet))
+    assert unsent_keys(fleet, account) == ["small0"]
+    assert "expelled node c1-1" in fleet.run("account", "unsent", account.id).stdout
+    assert "have not been saved" in fleet.fails("node", "replace", "c1-1", "--lost")
+
+    fleet.run("node", "start", "--wait=0", "c1-2")
+
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
+
+
+@one_cell
+def test_last_write_is_saved_from_a_follower_alone(fleet, account):
+    account.bucket("data")
+    stop_third_node(fleet, "c1")
+    wait("a leader", lambda: account.fill("data", 1, size=100, prefix="first"))
+    [first] = processes(fleet, name="c1-1")
+    follower = "c1-2" if first.admin("GET", "status")["leader"] == 1 else "c1-1"
+    lost = account.fill("data", 1, size=100, prefix="last")
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    recover_from_third_node(fleet, "c1")
+
+    fleet.run("node", "start", "--wait=0", follower)
+
+    wait("the saved writes", lambda: "its writes have been saved" in health(fleet))
+    assert "may have chunks of the unsaved writes" in fleet.fails("node", "replace", follower)
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
+
+
+@one_cell
+@coded
+def test_object_and_message_of_a_coded_cell_are_saved_without_a_worker(fleet, account):
+    sqs = account.client("sqs")
+    queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    account.bucket("data")
+    stop_third_node(fleet, "c1")
+    lost = account.fill("data", 1, size=2 * MIB)
+    sqs.send_message(QueueUrl=queue, MessageBody="lost")
+    fleet.run("node", "kill", "c1-1", "c1-2", "worker-1")
+    recover_from_third_node(fleet, "c1")
+
+    start_expelled_nodes(fleet, "c1")
+
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+    messages = sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10)["Messages"]
+    assert [message["Body"] for message in messages] == ["lost"]
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
 
 
 def test_account_is_copied_out_of_expelled_nodes_if_the_recovered_node_is_lost(fleet, account):

@@ -99,7 +99,7 @@ def test_cell_is_recovered_from_an_outdated_node_without_reviving_access_or_over
 
     # The old majority returns with all its data.
     fleet.run("node", "start", "c1-1", "c1-2")
-    wait("their expulsion", lambda: fleet.fails("health").count("cannot rejoin the cell") == 2)
+    wait("their writes", lambda: fleet.fails("health").count("its writes have been saved") == 2)
     runbook.step(3)
     runbook.step(4)
     fleet.run("backup", "restore", backed.id, "--bucket", "backed", "--key", "late0")

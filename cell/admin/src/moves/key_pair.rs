@@ -69,6 +69,21 @@ impl Moves {
         Ok(*known.entry(peer).or_insert(shared.to_bytes()))
     }
 
+    /// The index of an expelled node may lack the cell's key pair and cannot store one, so the node has its own.
+    pub(crate) fn expelled_public_key(&self) -> PublicKey {
+        PublicKey(x25519_dalek::PublicKey::from(&self.expelled_private_key()).to_bytes())
+    }
+
+    /// The secret that only this expelled node and `peer` can compute.
+    pub(super) fn expelled_secret(&self, peer: PublicKey) -> Result<[u8; 32], TicketError> {
+        let shared = self.expelled_private_key().diffie_hellman(&peer.0.into());
+        shared.was_contributory().then(|| shared.to_bytes()).ok_or(TicketError::Invalid)
+    }
+
+    fn expelled_private_key(&self) -> StaticSecret {
+        (*self.expelled_key.get_or_init(|| self.random_secret())).into()
+    }
+
     async fn private_key(&self) -> Result<Option<StaticSecret>, MoveError> {
         let view = self.cell.index.read(self.deadline()).await?;
         let Some(PrivateKey(sealed)) = keys::meta::private_key().get(view.reader())? else { return Ok(None) };

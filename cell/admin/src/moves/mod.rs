@@ -75,7 +75,10 @@ use futures::{FutureExt as _, future::join};
 use parking_lot::Mutex;
 use secrets::{Message, TransferKey};
 use serde::Serialize;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 use tokio::time::Instant;
 
 /// Each call gets its own clone.
@@ -90,6 +93,8 @@ pub struct Moves {
     arrivals: Arc<Arrivals>,
     pub(crate) holders: Arc<damage::holders::Search>,
     rescued: rescue::rescued::Rescued,
+    /// The private key for transfers out of an expelled node. Created on first use.
+    expelled_key: Arc<OnceLock<[u8; 32]>>,
 }
 
 /// The next page for a follower, and the state that it was read from.
@@ -113,6 +118,7 @@ impl Moves {
             exported_blobs: Arc::default(),
             arrivals: Arc::default(),
             holders: Arc::default(),
+            expelled_key: Arc::default(),
         }
     }
 
@@ -128,6 +134,11 @@ impl Moves {
         caller: Option<Extension<tickets::Caller>>,
         body: Bytes,
     ) -> Bytes {
+        if let Some(Extension(caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
+            let answer = Box::pin(moves.answer_as_expelled(caller.clone(), account, &body)).await;
+            return answer.unwrap_or_else(|error| encode::<()>(Err(error)));
+        }
+
         let admitted = match (call::decode(&body), caller) {
             (Ok(call), Some(Extension(caller))) => moves.admit(caller, account, call).await,
             (call, _) => call.map_err(MoveError::from),

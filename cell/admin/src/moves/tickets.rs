@@ -15,19 +15,19 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::moves::EXPORTED_BLOBS_KEPT;
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_moves::{
     backup::LockCall,
     call::{Call, Failure},
     discard::RESTORE_FOLLOWER,
-    ticket::{Claims, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
+    ticket::{Claims, EXPELLED_HEADER, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
 };
 use bulkhead_replica::StoreError;
 use bulkhead_service::{
     auth::{self, Token},
     env::Clock,
 };
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The state of [`authenticate`].
@@ -52,6 +52,12 @@ pub(super) struct Caller {
     peer: Option<PublicKey>,
 }
 
+impl Caller {
+    pub(super) fn reads_expelled_node(&self) -> bool {
+        matches!(self.grant, Some(Grant::SendExpelled { .. }))
+    }
+}
+
 /// Middleware: answers `401`, without reading the body, unless the request has the admin token or a ticket for the account in its path.
 pub async fn authenticate(
     State(Gate { admin_token, key, clock }): State<Gate>,
@@ -61,7 +67,7 @@ pub async fn authenticate(
 ) -> Response {
     let (grant, peer) = if admin_token.is_presented(request.headers()) {
         match request.headers().get(PEER_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
-            Ok(peer) => (None, peer.map(PublicKey)),
+            Ok(peer) => (expelled_grant(request.headers()), peer.map(PublicKey)),
             Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_HEADER}: {error}")).into_response(),
         }
     } else {
@@ -73,6 +79,11 @@ pub async fn authenticate(
     };
     request.extensions_mut().insert(Caller { key, grant, peer });
     next.run(request).await
+}
+
+fn expelled_grant(headers: &HeaderMap) -> Option<Grant> {
+    let node = headers.get(EXPELLED_HEADER)?.to_str().ok()?.parse().ok()?;
+    Some(Grant::SendExpelled { node: NodeId(node) })
 }
 
 /// The blobs that this node has recently exported to workers.
@@ -115,7 +126,12 @@ impl Moves {
         if let Some(peer) = caller.peer {
             // The destination of a replica may belong to another account.
             let is_replica = matches!(call, Call::Queued { .. } | Call::ReadFlattened { .. } | Call::Deliver { .. });
-            self.key = TransferKey::of_pair(&self.shared_secret(peer).await?, (!is_replica).then_some(account));
+            let secret = if caller.reads_expelled_node() {
+                self.expelled_secret(peer)?
+            } else {
+                self.shared_secret(peer).await?
+            };
+            self.key = TransferKey::of_pair(&secret, (!is_replica).then_some(account));
         }
         if let Call::RestoreObject(wanted) | Call::Locks(LockCall::Restore(wanted)) = &call
             && let Some(secrets) = wanted.secrets.clone()

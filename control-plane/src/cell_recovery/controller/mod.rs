@@ -1,8 +1,10 @@
 //! Finishes the recoveries of cells: checks their accounts, and handles expelled nodes that return.
 
 mod checkpoints;
+mod expelled_writes;
 
 pub use checkpoints::WriteCheckpoints;
+pub use expelled_writes::SaveExpelledWrites;
 
 use super::plan::{
     accounts::{self, CheckError, Verdict},

@@ -1,6 +1,7 @@
 //! `/v1/cells`: requests are recorded here and carried out by [`super::controller`]; the caller watches the operation.
 
 mod disks;
+mod expelled;
 pub mod lifecycle;
 pub mod quarantine;
 mod trace;
@@ -259,6 +260,7 @@ pub async fn replace(
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
+    expelled::check_saved(&cx, &id, node, false).await?;
     match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
         // This node is itself the new one of a replacement.
         Err(DirectoryError::Refused(Refusal::ReplacementUnderWay { new, .. })) if new == node => {
@@ -287,6 +289,7 @@ pub async fn replace_lost(
             "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
     }
+    expelled::check_saved(&cx, &id, node, true).await?;
     if let Some(other) = record.replacement.as_ref().filter(|one| one.old != node && one.step == ReplaceStep::Swapping)
     {
         // Once the voters may have changed, the other replacement must reach its next step, which records them.

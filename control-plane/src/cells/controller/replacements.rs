@@ -46,6 +46,9 @@ impl CellKeeper {
             }
         })
         .await;
+        if self.keeps_expelled(id, cell, old_says.as_ref()).await? {
+            return Ok(());
+        }
         let old_runs = self.provisioner.nodes.may_run(Of { id, cell }, replacement.old, old_says.is_some())?;
         let has_lost_chunks = if protects_shards && step == ReplaceStep::Repairing {
             self.has_lost_chunks(id, cell, &nodes).await?
@@ -65,6 +68,18 @@ impl CellKeeper {
             has_lost_chunks,
         };
         self.act(id, cell, replacement, &seen).await
+    }
+
+    /// Whether the replacement must wait, because the old node was declared lost but has returned with unsaved writes.
+    async fn keeps_expelled(&self, id: &CellId, cell: &Cell, old: Option<&NodeStatus>) -> Result<bool, DirectoryError> {
+        let Some(node) = old.filter(|old| old.applied > 0).map(|old| old.node) else { return Ok(false) };
+        if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
+            return Ok(false);
+        }
+
+        let what = format!("waiting until the writes of node {id}-{node} are saved; stop that node to give them up");
+        self.note_once(cell, &what).await?;
+        Ok(true)
     }
 
     /// Asks the nodes to verify their chunks before `new` takes over. Returns those that have finished.

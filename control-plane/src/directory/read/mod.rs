@@ -12,6 +12,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, TokenRecord,
+        expelled::{ExpelledNode, ExpelledWrites},
         fleet::{Fleet, Hold, Recovery},
         gone::{LastCheckpoint, StoredRestrictions, WrittenOff, WrittenOffCell},
         lost_node::LostNode,
@@ -303,6 +304,25 @@ pub fn checkpoint(view: &dyn Reader, id: &CellId) -> Result<Timestamp, StoreErro
     let created = cell(view, id)?.map(|record| record.created);
     let stored: Option<LastCheckpoint> = get(view, keys::META, &keys::checkpoint(id))?;
     Ok(stored.filter(|last| Some(last.created) == created).map(|last| last.at).unwrap_or_default())
+}
+
+/// `None` unless a recovery has expelled the node, and the node has not been replaced.
+pub fn expelled_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<Option<ExpelledWrites>, StoreError> {
+    if !restrictions(view, None)?.is_expelled(id, node) {
+        return Ok(None);
+    }
+    let Some(cell) = cell(view, id)?.filter(|cell| cell.nodes.iter().any(|known| known.node == node)) else {
+        return Ok(None);
+    };
+
+    let stored: Option<ExpelledNode> = get(view, keys::META, &keys::expelled_node(id, node))?;
+    let stored = stored.filter(|stored| stored.cell_created == cell.created);
+    Ok(Some(stored.map_or(ExpelledWrites::Pending, |stored| stored.writes)))
+}
+
+/// Whether the node is expelled, and may have writes that no other node has.
+pub fn has_unsaved_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<bool, StoreError> {
+    Ok(expelled_writes(view, id, node)?.is_some_and(|writes| writes != ExpelledWrites::Saved))
 }
 
 pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {

@@ -14,6 +14,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 
 pub mod backups;
+pub mod expelled;
 pub mod fleet;
 pub mod generation;
 pub mod gone;

@@ -3,9 +3,10 @@
 use super::{Lines, account, cell};
 use crate::{
     accounts::command::MergeRestrictions,
-    cell_recovery::command::RecordCheckpoint,
+    cell_recovery::command::{RecordCheckpoint, RecordExpelledWrites},
     directory::record::{
         backups::{ScheduleChanged, TargetChanged},
+        expelled::{ExpelledNode, ExpelledWrites},
         gone::{LastCheckpoint, Rescue, ReservedName, StoredRestrictions, WrittenOffCell},
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
@@ -54,5 +55,11 @@ fn version_13_has_the_bytes_it_was_released_with() {
     lines.command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });
     lines.add("LastCheckpoint", &LastCheckpoint { created: Timestamp(2), at: Timestamp(3) });
     lines.command("RecordCheckpoint", RecordCheckpoint { cell: cell(), created: Timestamp(2), at: Timestamp(3) });
+
+    let writes = ExpelledWrites::Failed { accounts: Some(vec![account()]), why: "a".into() };
+    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), writes });
+    let record = ExpelledNode { cell_created: Timestamp(2), writes: ExpelledWrites::Saved };
+    let node = bulkhead_model::NodeId(3);
+    lines.command("RecordExpelledWrites", RecordExpelledWrites { cell: cell(), node, record });
     lines.assert_pinned(include_str!("v13.txt"));
 }

@@ -8,7 +8,7 @@ use crate::{
         summary::CellReport,
     },
     context::Context,
-    directory::{record::Cell, rules::cell},
+    directory::{read, record::Cell, rules::cell},
     monitoring::rules::{self, Found, NodeAnswers},
 };
 use bulkhead_model::CellId;
@@ -70,8 +70,18 @@ pub fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> V
             CellError::Unreachable { why, .. } | CellError::Unknown { why, .. } => why.clone(),
             other => other.to_string(),
         });
-        let said =
-            NodeAnswers { node: one.node, status, storage: disks.storage, slow: disks.slow, jobs: one.jobs.clone() };
+        let expelled = read::expelled_writes(&cx.directory.local_view(), id, one.node).unwrap_or_else(|error| {
+            found.push(rules::unknown(&format!("node {id}-{}", one.node), error.to_string()));
+            None
+        });
+        let said = NodeAnswers {
+            node: one.node,
+            status,
+            storage: disks.storage,
+            slow: disks.slow,
+            jobs: one.jobs.clone(),
+            expelled,
+        };
         let is_replaced = record.replacement.as_ref().is_some_and(|replacement| replacement.old == one.node);
         let problems = rules::of_node(id, &said, is_replaced, report.asked_at);
         match &one.endpoint {

@@ -1,13 +1,18 @@
 //! Problems of one node of a cell: its process, its disk, its clock and its jobs.
 
 use super::{Found, NOTHING_YET, outage, unknown, warning};
-use crate::limits::{CLOCK_APART, JOB_FAILURES_SHOWN};
+use crate::{
+    directory::record::expelled::ExpelledWrites,
+    limits::{CLOCK_APART, JOB_FAILURES_SHOWN},
+};
 use bulkhead_api::health::Kind;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
     text,
 };
+
+const WRITES_MISSING: &str = "writes that only this node has are missing, including any from after the recovery";
 
 /// What a node said about itself.
 pub struct NodeAnswers {
@@ -17,6 +22,8 @@ pub struct NodeAnswers {
     /// Operations for which its disk is much slower than those of the others.
     pub slow: Vec<String>,
     pub jobs: Option<NodeJobs>,
+    /// `None` unless the directory knows that the node is expelled.
+    pub expelled: Option<ExpelledWrites>,
 }
 
 /// Problems of one node. `replaced` says that another takes its place already.
@@ -26,6 +33,11 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
     let replace = format!("bulkhead node replace {cell}-{node}");
     let status = match &said.status {
         Ok(status) => status,
+        Err(why) if said.expelled.as_ref().is_some_and(|writes| *writes != ExpelledWrites::Saved) => {
+            let what = format!("was expelled by a recovery, and does not answer: {why}");
+            let help = format!("to save its writes: bulkhead node start {name}; to give them up: {replace} --lost");
+            return vec![warning(Kind::NodeDown, &subject, what, WRITES_MISSING, help)];
+        }
         Err(why) => {
             let help = format!("bulkhead node start {name}; if its machine or disk is lost: {replace}");
             return vec![warning(Kind::NodeDown, &subject, format!("does not answer: {why}"), NOTHING_YET, help)];
@@ -35,8 +47,7 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
     if status.wiped {
         let help = if replaced { format!("wait; node {name} is already being replaced") } else { replace.clone() };
         found.push(if status.is_expelled() {
-            let impact = "writes that only this node has are missing, including any from after the recovery";
-            warning(Kind::NodeWiped, &subject, "was expelled by a recovery and cannot rejoin the cell", impact, help)
+            of_expelled(&name, said.expelled.as_ref(), help)
         } else {
             warning(Kind::NodeWiped, &subject, "has lost its data and cannot rejoin the cell", NOTHING_YET, help)
         });
@@ -87,6 +98,31 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
     found
 }
 
+/// An expelled node that is running with its index. `replace` is the advice for replacing it.
+fn of_expelled(name: &str, writes: Option<&ExpelledWrites>, replace: String) -> Found {
+    let subject = format!("node {name}");
+    let expelled = "was expelled by a recovery and cannot rejoin the cell";
+    match writes {
+        None => warning(Kind::NodeWiped, &subject, expelled, WRITES_MISSING, replace),
+        Some(ExpelledWrites::Pending) => {
+            let what = format!("{expelled}; its writes have not been saved yet");
+            warning(Kind::NodeWiped, &subject, what, WRITES_MISSING, "keep the node running while they are saved")
+        }
+        Some(ExpelledWrites::Failed { why, .. }) => {
+            let what = format!("{expelled}; some of its writes cannot be saved yet: {why}");
+            let help = format!(
+                "start all nodes of the cell with their disks, and wait for the next attempt; to give up these writes: \
+                 bulkhead node stop {name}, then bulkhead node replace {name} --lost"
+            );
+            warning(Kind::NodeWiped, &subject, what, WRITES_MISSING, help)
+        }
+        Some(ExpelledWrites::Saved) => {
+            let what = format!("{expelled}; its writes have been saved");
+            warning(Kind::NodeWiped, &subject, what, "none, apart from any unsent writes that await a merge", replace)
+        }
+    }
+}
+
 /// A node that has found `damage` in its copy of the index.
 pub fn of_index(cell: &CellId, node: NodeId, damage: &str) -> Found {
     let help = format!("wait for the node to rebuild it, and start any node of cell {cell} that is down");
@@ -119,8 +155,14 @@ mod tests {
     #[test]
     fn a_node_that_does_not_answer_is_a_problem_with_the_command_that_helps() {
         let cell: CellId = "c1".parse().expect("a label");
-        let said =
-            NodeAnswers { node: NodeId(2), status: Err("refused".into()), storage: None, slow: Vec::new(), jobs: None };
+        let said = NodeAnswers {
+            node: NodeId(2),
+            status: Err("refused".into()),
+            storage: None,
+            slow: Vec::new(),
+            jobs: None,
+            expelled: None,
+        };
         let found = of_node(&cell, &said, false, NOW);
         assert_eq!(found.len(), 1);
         assert!(found[0].help.contains("bulkhead node start c1-2"), "{found:?}");
@@ -130,7 +172,14 @@ mod tests {
     fn a_node_that_does_not_say_how_its_disk_is_is_not_healthy() {
         let cell: CellId = "c1".parse().expect("a label");
         let status = crate::cells::rules::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
-        let said = NodeAnswers { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
+        let said = NodeAnswers {
+            node: NodeId(2),
+            status: Ok(status),
+            storage: None,
+            slow: Vec::new(),
+            jobs: None,
+            expelled: None,
+        };
         let found = of_node(&cell, &said, false, NOW);
         assert!(matches!(&found[..], [one] if one.what.contains("its disk status")), "{found:?}");
     }

@@ -10,6 +10,8 @@
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
 //! | `DELETE /admin/v1/recovery/expel` | – | `204`; the node forgets its own expulsion |
 //! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`HeldRestrictions`]`]` from the node's own index |
+//! | `GET /admin/v1/recovery/expelled` | – | the accounts and the last change in an expelled node's index |
+//! | `GET /admin/v1/recovery/expelled/public-key` | – | the key with which an expelled node sends its writes |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
 //! | `PUT /admin/v1/recovery/checkpoint` | [`Checkpoint`] | `204`; idempotent |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |

@@ -1,6 +1,7 @@
 //! Handles the calls that preserve unsent writes after a failover ([`bulkhead_moves::rescue`], [`bulkhead_cell_index::unsent`]).
 
 mod carry;
+mod expelled;
 mod kept;
 mod messages;
 mod named_keys;

@@ -62,8 +62,33 @@ pub fn candidates<R: Reader>(
     from: Search,
     failed_over: Option<Timestamp>,
 ) -> Result<Candidates, MoveError> {
-    let (reader, now) = (view.reader(), view.time()?);
-    let presence = residence::of(reader, account)?.presence;
+    let presence = residence::of(view.reader(), account)?.presence;
+    candidates_as(view, account, presence, from, failed_over)
+}
+
+/// The same in the index of an expelled node, where the expulsion takes the place of the fence.
+pub(super) fn candidates_of_expelled(
+    view: &IndexView,
+    account: AccountId,
+    from: Search,
+    failed_over: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let presence = match residence::of(view.reader(), account)?.presence {
+        Presence::Serving { epoch } => Presence::Fenced { epoch },
+        other @ (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }) => other,
+    };
+    candidates_as(view, account, presence, from, failed_over)
+}
+
+fn candidates_as<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    presence: Presence,
+    from: Search,
+    failed_over: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let reader = view.reader();
+    let now = view.time()?;
     let (Presence::Fenced { epoch } | Presence::Copy { began: epoch }) = presence else {
         return Err(Refusal::Presence(presence).into());
     };

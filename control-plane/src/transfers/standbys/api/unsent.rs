@@ -6,7 +6,10 @@ use crate::{
         unsent::{failed, home, link, page},
     },
     context::Context,
-    directory::{read, record::moves::Phase},
+    directory::{
+        read,
+        record::{expelled::ExpelledWrites, moves::Phase},
+    },
     http::{
         error::{Failure, Reply},
         extract::{Body, Id},
@@ -17,7 +20,7 @@ use crate::{
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, api::cell::NodeStatus, restrictions::Subject};
 use bulkhead_moves::{
     Order, Presence,
     call::{self, Chunk, Terms},
@@ -31,13 +34,40 @@ fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, St
     Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
 }
 
+/// The expelled nodes that have returned, and may still have writes of the account.
+fn awaited_expelled(cx: &Context, view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
+    let home = read::account(view, account)?.map(|record| record.cell);
+
+    let mut awaited = Vec::new();
+    for subject in read::restrictions(view, None)?.imposed() {
+        let Subject::ExpelledNode { cell, node } = subject else { continue };
+        let is_home = home.as_ref() == Some(cell);
+        let is_awaited = match read::expelled_writes(view, cell, *node)? {
+            None | Some(ExpelledWrites::Saved) => false,
+            Some(ExpelledWrites::Failed { accounts, .. }) => accounts.map_or(is_home, |left| left.contains(&account)),
+            Some(ExpelledWrites::Pending) => {
+                let report = cx.watch.report(cell).filter(|_| is_home);
+                report.is_some_and(|report| report.status_of(*node).is_some_and(NodeStatus::is_expelled))
+            }
+        };
+        // A write-off has its own search.
+        if is_awaited && read::written_off_cell(view, cell)?.is_none() {
+            let why = format!("see `bulkhead health` for its expelled node {cell}-{node}");
+            awaited.push(AwaitedCell { cell: cell.clone(), why: Some(why) });
+        }
+    }
+    Ok(awaited)
+}
+
 pub async fn list(
     State(cx): State<Context>,
     Id(account): Id<AccountId>,
     Body(ListKept { after }): Body<ListKept>,
 ) -> Reply<KeptVersions> {
     // Read this first, so that the list includes the versions of every cell that is no longer pending.
-    let awaited = awaited(&cx.directory.view().await?, account)?;
+    let mut awaited = awaited(&cx.directory.view().await?, account)?;
+    awaited.extend(awaited_expelled(&cx, &cx.directory.local_view(), account)?);
+
     let (versions, has_more) = page(&cx, account, after).await?;
     Ok(Json(KeptVersions { versions, has_more, awaited }))
 }

@@ -201,7 +201,7 @@ pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure
 /// Returns how many writes could not be copied and why the first one failed, if any did.
 ///
 /// Each page is confirmed before the next one, because nodes remember only a limited number of consumed messages.
-async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, Failure> {
+pub async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, Failure> {
     let mut failed = None;
     loop {
         let task = CopyUnsent { search: pass.search.clone(), failed_over: pass.failed_over };
@@ -225,7 +225,8 @@ async fn copy_page(
         if lacking.is_empty() {
             break;
         }
-        let grants = [(&pass.deposed.cell, Grant::SendUnsent), (home, Grant::ReceiveUnsent)];
+        let send = pass.deposed.expelled_node().map_or(Grant::SendUnsent, |node| Grant::SendExpelled { node });
+        let grants = [(&pass.deposed.cell, send), (home, Grant::ReceiveUnsent)];
         lacking = match jobs::between(cx, account, grants, task.clone()).finish().await? {
             UnsentReport::Complete => pass.unconfirmed(lacking).await?,
             UnsentReport::Incomplete { count, first } => return Ok(Some((count, first))),

@@ -9,6 +9,8 @@ pub mod transfer;
 pub mod workers;
 pub mod written_off;
 
+pub use deposed::copy_all as copy_unsent;
+
 use super::{command::StandbyCommand, plan::returned_home};
 use crate::{
     cell_client::CellError,

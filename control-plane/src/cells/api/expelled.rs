@@ -1,0 +1,47 @@
+//! Refuses to replace an expelled node that may have the only copy of some writes, or of their chunks.
+
+use crate::{context::Context, directory::read, http::error::Failure};
+use bulkhead_model::{CellId, NodeId};
+
+/// `is_lost` means that the operator has given up the data of the nodes that do not answer.
+pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), Failure> {
+    let view = cx.directory.view().await?;
+    if read::expelled_writes(&view, id, node)?.is_none() {
+        return Ok(());
+    }
+    let mut unsaved = Vec::new();
+    for known in read::cell(&view, id)?.into_iter().flat_map(|cell| cell.nodes) {
+        if read::has_unsaved_writes(&view, id, known.node)? {
+            unsaved.push(known.node);
+        }
+    }
+    drop(view);
+
+    let Some(advice) = advice_for(cx, id, node, is_lost).await? else { return Ok(()) };
+    if unsaved.contains(&node) {
+        return Err(Failure::conflict(format!(
+            "node {id}-{node} was expelled by a recovery, and may have writes that have not been saved. {advice}. To \
+             give them up, replace the node with --lost while it is stopped"
+        )));
+    }
+
+    for other in unsaved {
+        if advice_for(cx, id, other, is_lost).await?.is_some() {
+            return Err(Failure::conflict(format!(
+                "node {id}-{node} may have chunks of the unsaved writes of the expelled node {id}-{other}. Save or \
+                 give up those writes first; see `bulkhead health`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// How to save the writes of an expelled node. `None` if it has lost its index, or the operator gives it up.
+async fn advice_for(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<Option<&'static str>, Failure> {
+    Ok(match cx.cells.status(id, cx.cells.address_of(id, node)?).await {
+        Ok(status) if status.applied == 0 => None,
+        Ok(_) => Some("Wait until `bulkhead health` reports that they are saved"),
+        Err(_) if is_lost => None,
+        Err(_) => Some("Start the node to save them"),
+    })
+}
