@@ -72,6 +72,7 @@ def test_expelled_node_is_kept_while_a_write_lacks_its_body(fleet, account):
     fleet.run("node", "kill", "c1-1", "c1-2")
     recover_from_third_node(fleet, "c1")
     assert "Start the node to save them" in fleet.fails("node", "replace", "c1-1")
+    assert "Start the node to save them" in fleet.fails("cell", "retire", "c1", "--yes")
     for extent in Path(fleet.data, "cells", "c1", "1").rglob("*.extent"):
         extent.unlink()
 

@@ -1,7 +1,8 @@
-//! Refuses to replace an expelled node that may have the only copy of some writes, or of their chunks.
+//! Refuses to remove an expelled node that may have the only copy of some writes, or of their chunks.
 
 use crate::{context::Context, directory::read, http::error::Failure};
 use bulkhead_model::{CellId, NodeId};
+use bulkhead_replica::{Reader, StoreError};
 
 /// `is_lost` means that the operator has given up the data of the nodes that do not answer.
 pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), Failure> {
@@ -9,20 +10,12 @@ pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool)
     if read::expelled_writes(&view, id, node)?.is_none() {
         return Ok(());
     }
-    let mut unsaved = Vec::new();
-    for known in read::cell(&view, id)?.into_iter().flat_map(|cell| cell.nodes) {
-        if read::has_unsaved_writes(&view, id, known.node)? {
-            unsaved.push(known.node);
-        }
-    }
+    let unsaved = nodes_with_unsaved_writes(&view, id)?;
     drop(view);
 
     let Some(advice) = advice_for(cx, id, node, is_lost).await? else { return Ok(()) };
     if unsaved.contains(&node) {
-        return Err(Failure::conflict(format!(
-            "node {id}-{node} was expelled by a recovery, and may have writes that have not been saved. {advice}. To \
-             give them up, replace the node with --lost while it is stopped"
-        )));
+        return Err(unsaved_writes_error(id, node, advice));
     }
 
     for other in unsaved {
@@ -34,6 +27,34 @@ pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool)
         }
     }
     Ok(())
+}
+
+/// Checks that removing the whole cell deletes no unsaved writes.
+pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), Failure> {
+    let unsaved = nodes_with_unsaved_writes(&cx.directory.view().await?, id)?;
+    for node in unsaved {
+        if let Some(advice) = advice_for(cx, id, node, false).await? {
+            return Err(unsaved_writes_error(id, node, advice));
+        }
+    }
+    Ok(())
+}
+
+fn nodes_with_unsaved_writes(view: &dyn Reader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
+    let mut unsaved = Vec::new();
+    for member in read::cell(view, id)?.into_iter().flat_map(|cell| cell.nodes) {
+        if read::has_unsaved_writes(view, id, member.node)? {
+            unsaved.push(member.node);
+        }
+    }
+    Ok(unsaved)
+}
+
+fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> Failure {
+    Failure::conflict(format!(
+        "node {id}-{node} was expelled by a recovery, and may have writes that have not been saved. {advice}. To give \
+         them up, replace the node with --lost while it is stopped"
+    ))
 }
 
 /// How to save the writes of an expelled node. `None` if it has lost its index, or the operator gives it up.

@@ -127,6 +127,7 @@ pub async fn retire(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<A
 
 async fn dismantle(cx: &Context, cell: CellId, forget: bool) -> Result<Accepted, Failure> {
     cx.relies_on_directory().await?;
+    expelled::check_all_saved(cx, &cell).await?;
     let done = cx.directory.propose(Command::DismantleCell { cell, forget }).await?;
     operations::api::accepted(cx, done).await
 }
