@@ -322,18 +322,6 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_lists_exactly_the_supported_keys() {
-        let rows =
-            include_str!("../../../docs/reference/condition-keys.md").lines().filter(|line| line.starts_with("| `"));
-        let cells = rows.filter_map(|row| row.split('|').nth(1));
-        let mut listed: Vec<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-        let mut supported: Vec<_> = Key::names().collect();
-        listed.sort_unstable();
-        supported.sort_unstable();
-        assert_eq!(listed, supported);
-    }
-
-    #[test]
     fn a_value_that_no_request_can_have_is_refused_with_what_is_allowed() {
         for (key, possible, impossible, allowed) in [
             (Key::SourceIp, "2001:db8::1", "192.0.2.0/24", "an IP address"),

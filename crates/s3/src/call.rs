@@ -375,15 +375,4 @@ mod tests {
         }
         assert!(Class::ALL.iter().enumerate().all(|(at, class)| class.index() == at));
     }
-
-    #[test]
-    fn the_document_for_people_has_the_same_calls() {
-        let document = include_str!("../../../docs/reference/s3.md");
-        let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-        let mut rows: Vec<(&str, bool)> = rows.map(|(call, rest)| (call, rest.starts_with("yes"))).collect();
-        let mut calls: Vec<(&str, bool)> = Call::ALL.iter().map(|call| (call.name(), call.is_built())).collect();
-        rows.sort_unstable();
-        calls.sort_unstable();
-        assert_eq!(rows, calls, "docs/reference/s3.md on the left, the table of calls on the right");
-    }
 }

@@ -3,5 +3,6 @@
 mod blueprints;
 mod features;
 mod links;
+mod reference;
 mod runbooks;
 mod tidy;
