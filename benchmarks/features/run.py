@@ -1,6 +1,6 @@
 """Measures deduplication, archives and copies. Each part has a new fleet. Wrong data is an error, but a slow result is not.
 
-docs/reference/benchmarks.md describes the method.
+benchmarks/README.md describes the method.
 """
 
 import argparse

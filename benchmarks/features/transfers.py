@@ -1,6 +1,6 @@
 """Measures the first copy of a standby whose source cell is 100 ms away. Wrong data is an error, but a slow result is not.
 
-docs/reference/benchmarks.md describes the method.
+benchmarks/README.md describes the method.
 """
 
 import argparse
