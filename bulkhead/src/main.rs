@@ -5,7 +5,8 @@
 
 mod pages;
 
-use bulkhead_console::Asset;
+use bulkhead_console::{Asset, Console};
+use bulkhead_hosting::builds::About;
 use clap::CommandFactory as _;
 use std::{
     convert::Infallible,
@@ -26,17 +27,23 @@ fn main() -> ExitCode {
     let (name, program): (&CStr, fn() -> ExitCode) =
         match started_as.flatten().as_deref().and_then(|name| name.to_str()) {
             Some("bulkhead-cell") => (c"bulkhead-cell", bulkhead_cell::command::main),
-            Some("bulkhead-router") => (c"bulkhead-router", || bulkhead_router::command::run(CONSOLE_ASSETS)),
+            Some("bulkhead-router") => (c"bulkhead-router", router),
             Some("bulkhead-dns") => (c"bulkhead-dns", bulkhead_dns::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
-            Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_control_plane::worker::program::main),
-            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_control_plane::agent::program::main),
+            Some("bulkhead-worker") => (c"bulkhead-worker", bulkhead_worker::program::main),
+            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_agent::program::main),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", command_line),
         };
     // Set the name that `ps` and `pgrep` show. A failure is harmless.
     let _ = rustix::thread::set_name(name);
     program()
+}
+
+fn router() -> ExitCode {
+    bulkhead_router::command::run(|env, config, backends| {
+        Ok(Console::new(env, config, CONSOLE_ASSETS, backends)?.into_handler())
+    })
 }
 
 fn command_line() -> ExitCode {
@@ -49,7 +56,8 @@ fn command_line() -> ExitCode {
             ExitCode::FAILURE
         }
         [command] if command == "about" => {
-            println!("{}", bulkhead_control_plane::provision::builds::About::own(bulkhead_cell_index::format::NEWEST));
+            let directory_format = bulkhead_control_plane::directory::format::NEWEST;
+            println!("{}", About::own(bulkhead_cell_index::format::NEWEST, directory_format));
             ExitCode::SUCCESS
         }
         _ => bulkhead_cli::main(),
@@ -64,8 +72,8 @@ fn write_pages(share: &Path) -> io::Result<Infallible> {
         bulkhead_router::command::Arguments::command(),
         bulkhead_dns::command::Arguments::command(),
         bulkhead_control_plane::program::Arguments::command(),
-        bulkhead_control_plane::agent::program::Arguments::command(),
-        bulkhead_control_plane::worker::program::Arguments::command(),
+        bulkhead_agent::program::Arguments::command(),
+        bulkhead_worker::program::Arguments::command(),
     ];
     pages::write(&programs, share)?;
 

@@ -39,7 +39,7 @@ fn the_page_about_configuration_has_every_key_as_the_code_documents_it() {
         section::<bulkhead_cell::config::File>("bulkhead-cell"),
         section::<bulkhead_control_plane::config::Config>("bulkhead-control-plane"),
         section::<bulkhead_dns::config::Config>("bulkhead-dns"),
-        section::<bulkhead_control_plane::worker::Config>("bulkhead-worker"),
+        section::<bulkhead_worker::Config>("bulkhead-worker"),
     ]
     .concat();
     if std::env::var_os("UPDATE").is_some() {

@@ -1,7 +1,8 @@
 //! Serves the files of the `web` directory, which the `bulkhead` executable embeds and passes in.
 
-use crate::{error::Failure, headers, origin::Origin};
+use crate::{error::Failure, headers};
 use axum::{body::Body, response::Response};
+use bulkhead_router::console::Origin;
 use http::{Method, StatusCode, header, request::Parts};
 
 /// A file that the console serves.

@@ -2,24 +2,18 @@
 //!
 //! The request is a signed `GetCallerIdentity` call. The cell authenticates it and returns the account.
 
-use crate::{S3Handler, error::Failure, limits, peer, read_body, s3, slots::Slots};
+use crate::{error::Failure, limits, peer, read_body, s3, slots::Slots};
 use axum::{
     Json,
     body::to_bytes,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::AccountId;
+use bulkhead_router::console::{EndpointLookup, S3Handler};
 use bulkhead_s3_client::responses;
-use bulkhead_service::{client::ClientError, env::Clock, http::RequestBody, limits::STALL_TIMEOUT};
-use futures::future::BoxFuture;
+use bulkhead_service::{env::Clock, http::RequestBody, limits::STALL_TIMEOUT};
 use http::request::Parts;
 use http_body_util::Full;
 use serde::Deserialize;
-use std::time::Duration;
-
-/// Asks the control plane for an account's URLs, within the given time.
-pub type EndpointLookup =
-    Box<dyn Fn(AccountId, Duration) -> BoxFuture<'static, Result<Vec<String>, ClientError>> + Send + Sync>;
 
 const IDENTITY_CALL: &str = "Action=GetCallerIdentity&Version=2011-06-15";
 

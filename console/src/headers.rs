@@ -1,6 +1,6 @@
 //! The response headers that restrict what a browser does with the console's origin.
 
-use crate::origin::Origin;
+use bulkhead_router::console::Origin;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Set on every response.

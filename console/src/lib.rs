@@ -4,7 +4,6 @@
 //! credentials, and the cell or the control plane decides whether to allow it.
 
 mod assets;
-mod config;
 mod endpoints;
 mod error;
 mod headers;
@@ -17,41 +16,26 @@ mod sso;
 mod zip;
 
 pub use assets::Asset;
-pub use config::ConsoleConfig;
-pub use endpoints::EndpointLookup;
-pub use origin::S3Ports;
-pub use s3::S3Handler;
 
 use axum::{
     Json,
     response::{IntoResponse as _, Response},
 };
+use bulkhead_router::console::{Backends, ConsoleConfig, ConsoleHandler, Origin, S3Handler, S3Ports};
 use bulkhead_service::{
     Env,
     config::ConfigError,
     http::{Peer, RequestBody},
-    tls::{TlsError, Wire},
+    tls::TlsError,
 };
 use bytes::Bytes;
 use error::Failure;
-use futures::future::BoxFuture;
 use http::{Method, StatusCode, request::Parts};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use origin::Origin;
 use serde::Serialize;
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 type Request = http::Request<RequestBody>;
-
-/// The services to which the console passes requests.
-pub struct Backends<'a> {
-    pub s3: S3Handler,
-    pub s3_ports: S3Ports,
-    pub endpoints: EndpointLookup,
-    pub control_plane: &'a [SocketAddr],
-    /// The TLS settings for connections to the control plane.
-    pub wire: &'a Wire,
-}
 
 /// Why the console could not start.
 #[derive(Debug, thiserror::Error)]
@@ -106,19 +90,22 @@ impl Console {
         })
     }
 
-    /// Serves one request. Its extensions must describe the client, not a proxy.
-    pub fn serve(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
-        // Boxing compiles the handlers here instead of in the router, which takes longer to optimise.
-        Box::pin(async move {
-            let mut response = self.route(request).await.into_response();
-            headers::protect(response.headers_mut());
-            response
+    /// The handler for the router's console listener.
+    pub fn into_handler(self) -> ConsoleHandler {
+        let console = Arc::new(self);
+        Arc::new(move |request| {
+            let console = Arc::clone(&console);
+            Box::pin(async move {
+                let mut response = console.route(request).await.into_response();
+                headers::protect(response.headers_mut());
+                response
+            })
         })
     }
 
     async fn route(&self, request: Request) -> Result<Response, Failure> {
         let (head, body) = request.into_parts();
-        let s3_origin = origin::of_s3(&Origin::of_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
+        let s3_origin = origin::of_s3(&origin::of_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
         let segments: Vec<&str> = head.uri.path().split('/').skip(1).collect();
         match (&head.method, segments.as_slice()) {
             (&Method::GET | &Method::HEAD, ["" | "callback"]) => {

@@ -5,13 +5,9 @@
 
 use crate::{Request, error::Failure, headers};
 use axum::response::Response;
+use bulkhead_router::console::S3Handler;
 use bulkhead_service::http::RequestBody;
-use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, header, request::Parts, uri::PathAndQuery};
-use std::sync::Arc;
-
-/// Serves a request as if it had arrived at the S3 port.
-pub type S3Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// The host in the signature. A fixed name is not affected by proxies, and is never that of a bucket or website.
 pub const HOST: &str = "console.invalid";

@@ -11,11 +11,12 @@ use crate::{
     },
     http::sessions::sso::SsoConfig,
     limits::{
-        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS, RESTORE_DAYS_MAX,
+        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
         sessions::{SESSION_MINUTES, SESSION_MINUTES_MAX},
     },
     provision::Provision,
 };
+use bulkhead_hosting::limits::RESTORE_DAYS;
 use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
     config::{Documented, Validate},

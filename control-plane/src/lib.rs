@@ -1,4 +1,4 @@
-//! The control plane, the host agent and the transfer worker. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
+//! The control plane. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
 //!
 //! Tenants' reads and writes do not depend on the control plane. Workers transfer the data of moves, standbys, replication and backups
 //! without decrypting objects. The directory never stores a secret in the clear.
@@ -6,9 +6,7 @@
 pub mod access;
 pub mod accounts;
 pub mod acme;
-pub mod agent;
 pub mod authority;
-pub mod bootstrap;
 pub mod buckets;
 pub mod cell_client;
 pub mod cell_recovery;
@@ -39,7 +37,6 @@ pub mod secrets;
 pub mod server;
 pub mod settings;
 pub mod transfers;
-pub mod worker;
 pub mod workers;
 
 pub use bulkhead_s3_client as s3;

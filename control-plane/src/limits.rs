@@ -99,8 +99,7 @@ pub const PURGE_AT_ONCE: usize = 16;
 pub const PURGE_PAGES: usize = 10;
 /// How long a purge waits after it met a locked version. Such a lock was set in the moment before the account's keys were disabled.
 pub const PURGE_LOCKED_PAUSE: Duration = Duration::from_hours(1);
-/// Days for which a deleted account can be undeleted: what new fleets have, and the maximum.
-pub const RESTORE_DAYS: u64 = 7;
+/// The most days for which a deleted account can be undeleted.
 pub const RESTORE_DAYS_MAX: u64 = 3_650;
 /// The setting `cell.undo-days` of a new fleet.
 pub const NEW_UNDO_DAYS: u64 = 7;
@@ -248,12 +247,6 @@ pub const STEADY_CELLS_PER_ROUND: usize = 32;
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// How long a cell may stay in `Provisioning` or `Forming`.
 pub const CELL_STEP_DEADLINE: Duration = Duration::from_secs(90);
-/// Pause before a dead node process is restarted. It doubles with each death in a row.
-pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause before a restart.
-pub const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A process that has ended so often in a row is reported with its last words.
-pub const RESTARTS_TOLD: u32 = 3;
 /// Like [`CELL_STEP_DEADLINE`], for nodes on machines that must start first and fetch their build.
 pub const MACHINE_STEP_DEADLINE: Duration = Duration::from_secs(30 * 60);
 /// Deadlines of terraform: for `init`, for every other step, and for waiting for another run's state lock. The second includes the third and the creation
@@ -275,8 +268,6 @@ pub const COMPLAINT_CHARS_MAX: usize = 600;
 pub const TOKEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Ports tried above the base for one cell.
 pub const PORTS_TRIED_MAX: u16 = 10_000;
-/// How long a stopped process may take to exit before it is killed.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Processes whose TLS certificates are known, and certificates of one process: the first to expire are kept.
 pub const REPORTS_MAX: usize = 100_000;
 pub const CERTIFICATES_REPORTED_MAX: usize = 100;
@@ -314,8 +305,6 @@ pub const RETURNED_CELL_REPORTED: Duration = Duration::from_secs(90);
 pub const PRESENCE_LOST: Duration = Duration::from_secs(6);
 const _: () =
     assert!(PRESENCE_LOST.as_secs() + HEALTH_INTERVAL.as_secs() < 10, "every fault is named within ten seconds");
-/// Clocks that differ by more are a problem. S3 refuses signatures that are 15 minutes off.
-pub const CLOCK_APART: Duration = Duration::from_secs(10);
 /// Failures in a row after which a background job is a problem.
 pub const JOB_FAILURES_SHOWN: u32 = 3;
 /// An operation without a new step for this long is stuck.
@@ -379,9 +368,6 @@ pub const MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub const COPY_EXPIRY_LOOK: Duration = Duration::from_secs(60);
 /// A move or a kept copy that has failed for this long is shown as being in trouble. Longer than an election.
 pub const TROUBLE_AFTER: Duration = Duration::from_secs(5);
-/// How often a kept copy asks for changes once it has caught up, and the pause after a failure.
-pub const COPY_FOLLOW_EVERY: Duration = Duration::from_secs(1);
-pub const COPY_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Accounts that a drain reads at a time, the pauses between two such reads and between two rounds, and how long an account that could not move waits.
 pub const DRAIN_SCAN: usize = 4_096;
 pub const DRAIN_LOOK: Duration = Duration::from_millis(50);

@@ -2,7 +2,6 @@
 
 use crate::{
     accounts::controller::{SettleAccounts, purge::Purger, restrictions::CollectRestrictions},
-    bootstrap::{BootstrapError, BootstrapMode},
     buckets::controller::SettleClaims,
     cell_client::Cells,
     cell_recovery::controller::{FinishCellRecoveries, SaveExpelledWrites, WriteCheckpoints},
@@ -41,6 +40,7 @@ use crate::{
     },
     workers::controller::TrackWorkers,
 };
+use bulkhead_hosting::bootstrap::{BootstrapError, BootstrapMode};
 use bulkhead_model::api::control_plane::Process;
 use bulkhead_replica::{FormError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{

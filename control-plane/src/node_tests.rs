@@ -2,13 +2,13 @@
 
 use super::Node;
 use crate::{
-    bootstrap::BootstrapMode,
     certification::CertificationConfig,
     config::Config,
     context::config::HeadroomConfig,
     provision::{Provision, local::LocalConfig},
 };
 use bulkhead_api::{Cell, CreatedSession, Operation, OperationState, StampCell, Status};
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_service::{
     Env,

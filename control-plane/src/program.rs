@@ -1,7 +1,8 @@
 //! `bulkhead-control-plane`: one node of the control plane.
 
-use crate::{bootstrap::BootstrapMode, config::Config, node::Node};
+use crate::{config::Config, node::Node};
 use anyhow::Context as _;
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
     telemetry::{self, Identity},

@@ -1,8 +1,7 @@
 //! `bulkhead-router --config FILE`: reads the configuration, serves until a signal, drains.
 
-use crate::config::Config;
+use crate::{config::Config, console::ConsoleFactory};
 use anyhow::Context as _;
-use bulkhead_console::Asset;
 use bulkhead_service::{
     Env, config, open_files, shutdown,
     telemetry::{self, Identity},
@@ -20,20 +19,20 @@ pub struct Arguments {
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
-pub async fn run(console_assets: &'static [Asset]) -> ExitCode {
+pub async fn run(create_console: ConsoleFactory) -> ExitCode {
     match Arguments::parse().config.file::<Config>() {
-        Ok(file) => shutdown::exit_code("bulkhead-router", serve(file, console_assets).await),
+        Ok(file) => shutdown::exit_code("bulkhead-router", serve(file, create_console).await),
         Err(done) => done,
     }
 }
 
-async fn serve(file: &Path, console_assets: &'static [Asset]) -> anyhow::Result<()> {
+async fn serve(file: &Path, create_console: ConsoleFactory) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     let env = Env::system();
     let identity = Identity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;
-    let started = crate::start(env, &config, telemetry.metrics(), console_assets).await?;
+    let started = crate::start(env, &config, telemetry.metrics(), create_console).await?;
     shutdown::requested().await.context("waiting for a signal")?;
     started.stop().await;
     telemetry.shutdown().await;

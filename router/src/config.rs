@@ -4,10 +4,10 @@
 
 use crate::{
     acme::AcmeConfig,
+    console::ConsoleConfig,
     limits, listeners,
     proxies::{Entries, TrustedProxies},
 };
-use bulkhead_console::ConsoleConfig;
 use bulkhead_service::{
     config::{ConfigError, Documented, Validate, load},
     http::Options,

@@ -6,7 +6,7 @@ pub mod acme;
 pub mod admin;
 pub mod command;
 pub mod config;
-mod console;
+pub mod console;
 pub mod endpoint;
 pub mod error;
 #[cfg(any(test, fuzzing))]
@@ -21,7 +21,6 @@ pub mod routing;
 pub mod upstream;
 
 use acme::Acme;
-use bulkhead_console::{Asset, S3Ports};
 use bulkhead_model::{RoutingTable, api::control_plane::Process};
 use bulkhead_service::{
     Env,
@@ -35,6 +34,7 @@ use bulkhead_service::{
     tls::{self, TlsError, Wire},
 };
 use config::{Config, S3Tls};
+use console::{ConsoleFactory, S3Ports};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
 use listeners::Https;
@@ -127,7 +127,7 @@ pub enum StartError {
     #[error(transparent)]
     Fleet(#[from] FleetError),
     #[error(transparent)]
-    Console(#[from] bulkhead_console::StartError),
+    Console(anyhow::Error),
     #[error("s3_tls.acme cannot be used: {0:#}")]
     Acme(anyhow::Error),
     #[error("cannot listen on {address}: {why}")]
@@ -180,17 +180,17 @@ pub fn start<'a>(
     env: Env,
     config: &'a Config,
     metrics: Metrics,
-    console_assets: &'static [Asset],
+    create_console: ConsoleFactory,
 ) -> BoxFuture<'a, Result<Started, StartError>> {
     // Boxed, the future is compiled once here and not in every program that polls it.
-    begin(env, config, metrics, console_assets).boxed()
+    begin(env, config, metrics, create_console).boxed()
 }
 
 async fn begin(
     env: Env,
     config: &Config,
     metrics: Metrics,
-    console_assets: &'static [Asset],
+    create_console: ConsoleFactory,
 ) -> Result<Started, StartError> {
     let wire = Wire::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
@@ -225,7 +225,7 @@ async fn begin(
         http: (!redirect).then_some(s3.address.port()),
         https: s3_tls.as_ref().map(|running| running.address.port()),
     };
-    let console = console::start(Arc::clone(&router), config, console_assets, s3_ports, public.as_ref(), &wire).await?;
+    let console = console::start(Arc::clone(&router), config, create_console, s3_ports, public.as_ref(), &wire).await?;
     let waits = admin::waits(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
     let admin =

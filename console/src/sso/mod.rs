@@ -4,17 +4,12 @@
 
 mod provider;
 
-use crate::{
-    StartError,
-    config::{Area, ProviderConfig},
-    error::Failure,
-    limits, read_body,
-    slots::Slots,
-};
+use crate::{StartError, error::Failure, limits, read_body, slots::Slots};
 use axum::{
     Json,
     response::{IntoResponse as _, Response},
 };
+use bulkhead_router::console::{Area, ProviderConfig};
 use bulkhead_service::{
     env::Clock,
     http::{Peer, RequestBody},

@@ -1,8 +1,9 @@
 //! A client for the discovery document and the token endpoint of one OpenID Connect provider.
 
-use crate::{StartError, config::ProviderConfig, error::Failure, limits, origin::Origin};
+use crate::{StartError, error::Failure, limits};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bulkhead_model::text::without_bom;
+use bulkhead_router::console::{Origin, ProviderConfig};
 use bulkhead_s3_client::RESERVED;
 use bulkhead_service::{client::OutsideClient, config::ConfigError, env::Clock, tls};
 use bytes::Bytes;

@@ -151,3 +151,10 @@ pub struct RestoreOutcome {
     pub left_out: u64,
     pub named: Vec<String>,
 }
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupProgress {
+    pub copied_bytes: u64,
+    /// The size of the account. The size of an incremental backup is not known in advance.
+    pub total_bytes: Option<u64>,
+}

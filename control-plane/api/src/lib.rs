@@ -13,6 +13,7 @@ mod backups;
 mod cell_recovery;
 mod cells;
 pub mod certificate;
+pub mod dates;
 mod dns;
 mod fleet;
 pub mod health;
@@ -30,8 +31,8 @@ pub use accounts::{
     Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner,
 };
 pub use backups::{
-    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
-    Restored, StoredBackups,
+    AccountBackup, BackupPoint, BackupProgress, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore,
+    RestoreOutcome, Restored, StoredBackups,
 };
 pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{

@@ -7,11 +7,9 @@ use super::{
 use crate::endpoints::hosts;
 use bulkhead_control_plane::{
     hosts::rules::fit,
-    provision::{
-        blueprints::{BUILT_IN, built_in},
-        local::files::to_toml,
-    },
+    provision::blueprints::{BUILT_IN, built_in},
 };
+use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     Blueprint, CellId,
     blueprint::{NODES_PER_AZ_MAX, Redundancy},

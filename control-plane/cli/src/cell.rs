@@ -10,7 +10,8 @@ use super::{
 };
 use crate::endpoints::cells;
 use bulkhead_api::{Cell, CellState, CellStorage, Operation, StampCell};
-use bulkhead_control_plane::{directory::record::hosts::node_name, http::endpoint::Endpoint};
+use bulkhead_control_plane::http::endpoint::Endpoint;
+use bulkhead_hosting::wire::node_name;
 use bulkhead_model::{AccountId, CellId};
 use clap::Subcommand;
 use serde::Serialize;

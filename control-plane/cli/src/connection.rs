@@ -14,13 +14,13 @@ use bulkhead_control_plane::{
         openapi,
     },
     limits::API_TIMEOUT,
-    provision::{
-        hosts::{
-            home::{self, Home},
-            wire::ports,
-        },
-        local::{plan::loopback, process::Processes, run_file::Role},
-    },
+    provision::local::plan::loopback,
+};
+use bulkhead_hosting::{
+    home::{self, Home},
+    process::Processes,
+    run_file::Role,
+    wire::ports,
 };
 use bulkhead_model::{
     AccountId,

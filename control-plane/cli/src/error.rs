@@ -1,12 +1,8 @@
 //! The errors of the command line. Each message gives the cause and what to do next.
 
 use crate::local_fleet::DevError;
-use bulkhead_control_plane::{
-    authority::RenewalError,
-    bootstrap::BootstrapError,
-    provision::{ProvisionError, local::process::ProcessError},
-    recovery::snapshot::SnapshotError,
-};
+use bulkhead_control_plane::{authority::RenewalError, provision::ProvisionError, recovery::snapshot::SnapshotError};
+use bulkhead_hosting::{bootstrap::BootstrapError, process::ProcessError};
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -58,7 +54,7 @@ pub enum CliError {
     #[error(transparent)]
     Provision(#[from] ProvisionError),
     #[error(transparent)]
-    Host(#[from] bulkhead_control_plane::provision::hosts::error::HostError),
+    Host(#[from] bulkhead_hosting::error::HostError),
     #[error(transparent)]
     Dev(#[from] DevError),
     #[error(transparent)]

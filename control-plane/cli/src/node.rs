@@ -3,19 +3,14 @@
 
 use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::local_fleet::DevError;
-use bulkhead_control_plane::{
+use bulkhead_control_plane::{config::Config, provision::local::programs};
+use bulkhead_hosting::{
     bootstrap::BootstrapMode,
-    config::Config,
+    endpoint_file,
+    home::Home,
     limits::POLL_PAUSE,
-    provision::{
-        endpoint_file,
-        hosts::home::Home,
-        local::{
-            process::{End, Processes, Started, log_tail},
-            programs,
-            run_file::{Role, RunFile},
-        },
-    },
+    process::{End, Processes, Started, log_tail},
+    run_file::{Role, RunFile},
 };
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{config, env::Clock};

@@ -15,12 +15,13 @@ use crate::{
 use bulkhead_api::OperationStep;
 use bulkhead_control_plane::{
     directory::record::rollout::{BuildRollout, Pace, RolloutState, Wave},
-    limits::hosts::REPORT_INTERVAL,
-    provision::{
-        builds::{self, About},
-        hosts::{error::at, home::Home},
-    },
     rollouts::endpoints::{RolloutStatus, StartRollout},
+};
+use bulkhead_hosting::{
+    builds::{self, About},
+    error::at,
+    home::Home,
+    limits::REPORT_INTERVAL,
 };
 use bulkhead_service::env::Clock;
 use clap::Subcommand;

@@ -16,7 +16,7 @@ use crate::{
         extract::{self, Body, Params},
         routes::Routes,
     },
-    transfers::{backups::archive::Archive, standbys::command::StandbyCommand},
+    transfers::standbys::command::StandbyCommand,
 };
 use axum::{
     Json,
@@ -33,6 +33,7 @@ use bulkhead_model::{
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::Reader;
+use bulkhead_worker::backups::archive::Archive;
 use http::StatusCode;
 use serde::Deserialize;
 

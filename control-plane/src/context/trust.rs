@@ -1,10 +1,10 @@
 //! Tracks whether this node can rely on the directory, which may be behind the cells if older data was restored.
 
 use crate::{
-    bootstrap::CellAt,
     directory::{Directory, DirectoryError, read, record::fleet::Recovery},
     limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
 };
+use bulkhead_hosting::bootstrap::CellAt;
 use bulkhead_model::{CellId, restrictions::Subject};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;

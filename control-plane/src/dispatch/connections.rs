@@ -1,11 +1,14 @@
 //! The workers that are connected to this leader, with their jobs and undelivered orders. Kept only in memory: a new leader starts all jobs again.
 
-use super::wire::{JobOrder, JobReports, JobState, WorkerPoll};
 use crate::{
     directory::record::workers::WorkerRecord,
-    limits::workers::{DOWN_AFTER, ORDERS_PER_POLL, ORDERS_QUEUED_MAX, WORKERS_MAX},
+    limits::workers::{ORDERS_PER_POLL, ORDERS_QUEUED_MAX, WORKERS_MAX},
 };
 use bulkhead_service::Env;
+use bulkhead_worker::{
+    limits::workers::DOWN_AFTER,
+    wire::{JobOrder, JobReports, JobState, WorkerPoll},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -8,10 +8,9 @@
 
 mod choose;
 pub mod connections;
-pub mod execute;
 mod supervise;
-pub mod task;
-pub mod wire;
+#[cfg(test)]
+mod tests;
 
 pub use choose::Site;
 
@@ -22,13 +21,15 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_moves::{Window, call::Failure};
 use bulkhead_service::Env;
+use bulkhead_worker::{
+    execute::{self, Kind},
+    task::Task,
+};
 use connections::Connections;
-use execute::Kind;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{marker::PhantomData, sync::Arc};
 use supervise::Supervisor;
-use task::Task;
 use tokio::sync::watch;
 
 /// The beginning of the failure of a job that residency keeps from running.

@@ -4,17 +4,20 @@ use super::{
     Dispatcher, NO_WORKER,
     choose::{Declined, Route},
     connections::{Connection, State},
-    execute::{Kind, Reporter},
-    task::TaskError,
-    wire::{JobCell, JobOrder, JobState},
 };
 use crate::{
     cell_client::tickets::Access,
     directory::{AccountWatch, read, rules::cell},
-    limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL, TICKET_RETRY_PAUSE},
+    limits::workers::TICKET_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, CellId, NodeId};
 use bulkhead_moves::{Link, Pace, call::Failure, ticket::Grant};
+use bulkhead_worker::{
+    execute::{Kind, Reporter},
+    limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL},
+    task::TaskError,
+    wire::{JobCell, JobOrder, JobState},
+};
 use std::{convert::Infallible, sync::Arc};
 use tokio::{sync::watch, time::sleep};
 

@@ -16,10 +16,12 @@ use crate::{
             Hosts,
             rules::{CONTROL_PLANE_NODES, Seen},
             turns::{Fleet, Next, is_ready},
-            wire::{CONTROL_PLANE, ROUTER, ports},
         },
-        programs,
     },
+};
+use bulkhead_hosting::{
+    readiness,
+    wire::{CONTROL_PLANE, ROUTER, ports},
 };
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};
@@ -118,7 +120,7 @@ async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
 /// Asks the nodes that must stand in for a host directly, because the last report of a machine that has just failed still counts.
 async fn peers_are_ready(cx: &Context, host: &Seen, all: &[Seen]) -> bool {
     let client = cx.cells.s3_client();
-    !join_all(peers(host, all).into_iter().map(|admin| programs::is_ready(&client, admin))).await.contains(&false)
+    !join_all(peers(host, all).into_iter().map(|admin| readiness::is_ready(&client, admin))).await.contains(&false)
 }
 
 fn peers(host: &Seen, all: &[Seen]) -> Vec<SocketAddr> {

@@ -1,11 +1,14 @@
 //! Endpoint definitions shared by the server and the CLI.
 
-use crate::{
-    http::endpoint::Endpoint,
-    provision::hosts::wire::{
-        Answer, AskTerms, Enrol, Enrolled, Host, Invite, Invited, Report, ServerOrders, ServerReport, Terms,
-    },
+#![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
+
+use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
+use bulkhead_hosting::wire::{
+    Answer, AskTerms, Enrol, Enrolled, Host, Invited, Report, Roles, ServerOrders, ServerReport, Terms,
 };
+use bulkhead_model::Az;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 pub const INVITE: Endpoint<Invite, Invited> =
     Endpoint::post("/v1/invitations", "Invite a machine to become a host. The token is shown only once.")
@@ -36,3 +39,16 @@ pub const SERVER_BUILD: Endpoint<(), (), 1> =
 // The enrolment listener serves these two. It checks the invitation in the body instead of a token.
 pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "Get the requirements for joining as a host.");
 pub const ENROL: Endpoint<Enrol, Enrolled> = Endpoint::post("/v1/enrol", "Join as a host.");
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Invite {
+    pub az: Az,
+    #[serde(default)]
+    pub roles: Roles,
+    /// How long the token is valid.
+    pub seconds: u64,
+    /// Also run a transfer worker. Control plane hosts always run one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<WorkerRole>,
+}

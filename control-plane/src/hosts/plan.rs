@@ -6,9 +6,9 @@ use crate::{
     provision::hosts::{
         Hosts,
         turns::{Fleet, Next},
-        wire::{Host, HostState},
     },
 };
+use bulkhead_hosting::wire::{Host, HostState};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeSet;
 

@@ -2,8 +2,9 @@
 
 use crate::directory::{
     format::{Record, V10, V12},
-    record::hosts::{Roles, WorkerRole},
+    record::hosts::WorkerRole,
 };
+use bulkhead_hosting::wire::Roles;
 use bulkhead_model::{Az, Timestamp};
 use bulkhead_replica::later_fields;
 use serde::{Deserialize, Serialize};

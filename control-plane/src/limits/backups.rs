@@ -2,39 +2,6 @@
 
 use std::time::Duration;
 
-/// A pack is written once it has this size. The last one before an index may be smaller.
-pub const PACK_BYTES: usize = 64 << 20;
-/// An index is written once its pages have this size, or after so long. An interrupted backup goes on from the last one.
-pub const INDEX_BYTES: usize = 64 << 20;
-pub const INDEX_EVERY: Duration = Duration::from_secs(60);
-/// Size of the summary in front of an index, and of any one read.
-pub const READ_BYTES_MAX: usize = 32 << 20;
-/// Blobs of at least this size are stored once in a chain, up to so many. Smaller blobs that objects share may take the first half of the places.
-pub const KNOWN_BLOB_BYTES: u64 = 1 << 20;
-pub const KNOWN_BLOBS_MAX: usize = 2 << 20;
-/// Tries of one page. Its objects may be deleted while it is read.
-pub const PAGE_TRIES: usize = 5;
-/// Names in one listing of the target, and requests for them.
-pub const NAMES_MAX: usize = 1 << 20;
-pub const LIST_REQUESTS_MAX: usize = 4_096;
-/// Timeout of one request to an S3 store, and its tries.
-pub const STORE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-pub const STORE_TRIES: u32 = 4;
-pub const STORE_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Limits of one request for the credentials of a role.
-pub const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
-pub const CREDENTIALS_BYTES_MAX: usize = 64 << 10;
-/// Credentials are renewed this long before they expire. EC2 offers new ones at least five minutes ahead.
-pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(4 * 60);
-/// Summaries or pages that are read at once.
-pub const SUMMARIES_AT_ONCE: usize = 16;
-
-/// Missing or short files that a worker reports for the control plane to check.
-pub const GAPS_MAX: usize = 100;
-/// Interval at which a backup reports its progress.
-pub const BYTES_REPORTED_EVERY: Duration = Duration::from_millis(500);
-/// Pause before a worker continues an interrupted backup by itself. It doubles up to [`BACKUP_RETRY_PAUSE`].
-pub const WRITE_RETRY_PAUSE_FIRST: Duration = Duration::from_secs(1);
 /// Accounts with new events that are looked up in the target one by one. With more, the whole target is listed first.
 pub const HISTORIES_WITHOUT_LISTING_MAX: usize = 64;
 
@@ -45,26 +12,12 @@ pub const RESTORES_AT_ONCE: usize = 4;
 pub const CLEANUPS_AT_ONCE: usize = 16;
 /// Restores that wait or run.
 pub const RESTORES_MAX: usize = 4_096;
-/// Interval between two searches for new accounts and drills, and the pause after a backup that has failed.
-pub const DUE_LOOK: Duration = Duration::from_secs(60);
-pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
-pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after a drill that has failed.
 pub const DRILL_RETRY_PAUSE: Duration = Duration::from_secs(6 * 60 * 60);
 /// Accounts in one command of the directory, and in one answer about the target.
 pub const ACCOUNTS_PER_COMMAND: usize = 512;
 pub const STORED_PER_ANSWER: usize = 16;
-/// Objects that a restore stores at once, and keys that it tells apart in memory.
-pub const OBJECTS_AT_ONCE: usize = 8;
-pub const KEYS_MAX: usize = 10_000_000;
-/// What a restore names of all that it has left out.
-pub const NAMED_MAX: usize = 100;
 /// Interval at which a restore records its progress.
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// A restored account gets an epoch so much higher than that of its backup. It may have moved since.
 pub const EPOCHS_SKIPPED: u64 = 1_000;
-/// The longest interval of backups, and the most days of the other settings.
-pub const EVERY_HOURS_MAX: u32 = 7 * 24;
-pub const DAYS_MAX: u32 = 3_650;
-/// The skipped chunks that an index lists. A complete chain with this many is not extended.
-pub const SKIPPED_CHUNKS_MAX: usize = 4_096;

@@ -7,12 +7,6 @@ pub const STANDBYS_MAX_V11: usize = 4_096;
 /// Standbys of a fleet, and of one account. The leader keeps a job for each, and lists all of them in one response.
 pub const STANDBYS_MAX: usize = 65_536;
 pub const STANDBYS_PER_ACCOUNT_MAX: usize = 2;
-/// Pause after a standby has caught up. It doubles while the account does not change.
-pub const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(100);
-pub const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Interval between two comparisons of digests, each with a canary of this size.
-pub const COMPARE_EVERY: Duration = Duration::from_secs(60);
-pub const CANARY_BYTES: usize = 1 << 10;
 /// Comparisons that one directory command records, and the pause during which more are collected.
 pub const COMPARISONS_AT_ONCE: usize = 512;
 pub const COMPARISONS_PAUSE: Duration = Duration::from_secs(1);
@@ -40,23 +34,10 @@ pub const FAILOVER_ASK_PAUSE: Duration = Duration::from_millis(250);
 /// Regions that an account may name.
 pub const REGIONS_MAX: usize = 16;
 
-/// Interval at which a replication job asks for new versions.
-pub const QUEUES_LOOK: Duration = Duration::from_secs(2);
 /// Accounts with stalled replication that `health` lists. The others are only counted.
 pub const STALLS_LISTED_MAX: usize = 10;
 /// Characters of each one's error that the directory stores.
 pub const STALL_REASON_CHARS_MAX: usize = 500;
-/// Destination buckets that a job may learn of from queued versions, in addition to those that its cell lists.
-pub const UNLISTED_DESTINATIONS_MAX: usize = 1_024;
-/// Queues of one account that are worked on at once, and versions of one queue.
-pub const QUEUES_AT_ONCE: usize = 8;
-pub const REPLICAS_AT_ONCE: usize = 8;
-/// Versions in a row that a destination may leave without an answer before the rest of a pass goes on without it.
-pub const SILENCES_MAX: usize = 2 * REPLICAS_AT_ONCE;
-/// Pause after a pass that has left versions in their queue. It doubles, up to a bound for pending versions and one for failed ones.
-pub const QUEUE_PAUSE_FIRST: Duration = Duration::from_secs(2);
-pub const PENDING_PAUSE_MAX: Duration = Duration::from_secs(30);
-pub const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Epochs that a failover skips while a recovery waits for cells: more than an account can have used since the snapshot was taken.
 pub const EPOCHS_SKIPPED_ON_HOLD: u64 = 1_000_000;
 

@@ -1,6 +1,7 @@
 //! Forms the directory's Raft group when a new fleet starts.
 
-use crate::{bootstrap::BootstrapMode, limits::RECONCILE_INTERVAL};
+use crate::limits::RECONCILE_INTERVAL;
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::api::cell::Member;
 use bulkhead_replica::Replica;
 use bulkhead_service::jobs::Job;

@@ -1,11 +1,9 @@
 //! Loads blueprints, either built in or from files. A cell keeps its original blueprint even if the file changes later.
 
-use super::{
-    ProvisionError,
-    local::files::{blueprint_file, private_dir, replace, to_toml},
-};
+use super::{ProvisionError, local::files::blueprint_file};
 use crate::directory::{read, record::Cell, rules::cell};
 use bulkhead_api::CellState;
+use bulkhead_hosting::files::{private_dir, replace, to_toml};
 use bulkhead_model::{Blueprint, CellId};
 use bulkhead_replica::Reader;
 use std::{
@@ -151,7 +149,7 @@ impl Blueprints {
             return Ok(());
         }
         private_dir(&self.cells.join(cell.as_str()))?;
-        replace(&own, text)
+        Ok(replace(&own, text)?)
     }
 }
 

@@ -3,20 +3,15 @@
 //! Each attempt has its own directory, named after the time at which the cell entered `Certifying`. A control plane that restarts finds
 //! the process or its certificate there, and never takes the certificate of an earlier attempt for that of the current one.
 
-use super::{
-    ProvisionError,
-    local::{
-        addresses,
-        files::{blueprint_file, private_dir},
-        process::{End, Hold, ProcessError, Processes, Spec, Started},
-        run_file::Role,
-        text,
-    },
-    tokens::Tokens,
-};
+use super::{ProvisionError, local::files::blueprint_file, tokens::Tokens};
 use crate::{
     directory::record::Cell,
     limits::{CERTIFICATE_BYTES_MAX, TRACE_BYTES_MAX},
+};
+use bulkhead_hosting::{
+    files::private_dir,
+    process::{End, Hold, ProcessError, Processes, Spec, Started, addresses, text},
+    run_file::Role,
 };
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};

@@ -8,9 +8,10 @@ use crate::{
         format, keys, read,
         record::{Cell, rollout::BuildRollout},
     },
-    limits::hosts::{HEARTBEAT, ORDERS_CHECK_INTERVAL},
+    limits::hosts::ORDERS_CHECK_INTERVAL,
 };
 use bulkhead_api::CellState;
+use bulkhead_hosting::limits::HEARTBEAT;
 use bulkhead_model::CellId;
 use bulkhead_replica::StoreError;
 use parking_lot::Mutex;

@@ -5,9 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 pub mod blueprints;
-pub mod builds;
 pub mod certifications;
-pub mod endpoint_file;
 pub mod hosts;
 pub mod local;
 pub mod long_poll;
@@ -20,15 +18,15 @@ pub mod tokens;
 use crate::directory::{Directory, DirectoryError, read, record::Cell};
 use blueprints::Blueprints;
 use bulkhead_api::CellNode;
+use bulkhead_hosting::{error::HostError, process::ProcessError, wire::FleetSecret};
 use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
 use bulkhead_replica::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;
-use hosts::{Hosts, HostsConfig, error::HostError, wire::FleetSecret};
+use hosts::{Hosts, HostsConfig};
 use local::{
     Local, LocalConfig,
     files::{self, Surroundings},
-    process::ProcessError,
 };
 use nodes::{Nodes, Of, Progress};
 use programs::Programs;
@@ -78,7 +76,7 @@ pub enum ProvisionError {
     #[error("{0}")]
     NoHost(String),
     #[error(transparent)]
-    Build(Box<HostError>),
+    Host(#[from] HostError),
     #[error("a certificate cannot be issued: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error(
@@ -89,12 +87,6 @@ pub enum ProvisionError {
     OtherCell { home: PathBuf },
     #[error("{} is missing, and a new key could not decrypt the cell's data; restore it from your copy", file.display())]
     KeyLost { file: PathBuf },
-}
-
-impl From<HostError> for ProvisionError {
-    fn from(error: HostError) -> Self {
-        Self::Build(Box::new(error))
-    }
 }
 
 /// Provisions, certifies and removes cells. Cheap to clone.

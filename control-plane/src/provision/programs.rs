@@ -1,18 +1,14 @@
 //! The provisioner's interface for rollouts. The rollout record specifies each process's build and which process may be restarted.
 
-use super::{ProvisionError, hosts::wire::Running};
-use crate::{
-    directory::record::{
-        hosts::node_name,
-        rollout::{BuildRollout, Instance},
-    },
-    limits::hosts::{CALL_TIMEOUT, READINESS_BYTES_MAX},
-};
+use super::ProvisionError;
+use crate::directory::record::rollout::BuildRollout;
 use async_trait::async_trait;
 use bulkhead_api::CellNode;
+use bulkhead_hosting::{
+    run_file::Instance,
+    wire::{Running, node_name},
+};
 use bulkhead_model::{CellId, NodeId};
-use bulkhead_service::client::{Client, full};
-use http::Method;
 use std::{net::SocketAddr, path::PathBuf};
 
 #[async_trait]
@@ -99,9 +95,4 @@ impl Process {
         let what = if serves { "have all its copies" } else { "be ready" };
         (!serves || !self.is_whole).then(|| format!("waiting for {} to {what}", self.name))
     }
-}
-
-pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
-    let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
-    client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
 }

@@ -1,7 +1,7 @@
 //! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory only.
 
-use super::hosts::wire::{self, ServerReport};
 use crate::limits::hosts::{HOSTS_MAX, LISTENED_AFTER, SILENT_AFTER};
+use bulkhead_hosting::wire::Measured;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -10,31 +10,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
-
-/// A report whose free space and memory use change constantly. Those figures alone do not count as a change.
-pub trait Measured: Clone + PartialEq {
-    #[must_use]
-    fn without_measurements(self) -> Self;
-
-    fn differs_from(&self, other: &Self) -> bool {
-        self.clone().without_measurements() != other.clone().without_measurements()
-    }
-}
-
-impl Measured for wire::Report {
-    fn without_measurements(mut self) -> Self {
-        self.disks.iter_mut().for_each(|disk| disk.free_bytes = 0);
-        self.processes.iter_mut().flat_map(|process| &mut process.running).for_each(|running| running.memory_bytes = 0);
-        Self { free_bytes: 0, ..self }
-    }
-}
-
-impl Measured for ServerReport {
-    fn without_measurements(mut self) -> Self {
-        self.running.iter_mut().for_each(|running| running.memory_bytes = 0);
-        self
-    }
-}
 
 pub struct Reports<Name, Report> {
     last: Mutex<BTreeMap<Name, (Instant, Report)>>,

@@ -1,7 +1,7 @@
 //! The admin tokens of cells: read from files of this machine, derived from the fleet's key, or printed by a configured command.
 
-use super::local::files::{private_dir, replace};
 use crate::limits::TOKEN_TIMEOUT;
+use bulkhead_hosting::files::{private_dir, replace};
 use bulkhead_model::{CellId, text};
 use bulkhead_service::{
     auth::Token,

@@ -1,7 +1,8 @@
 //! API endpoints for recovery and write-offs, shared by the server and the CLI.
 
-use crate::{bootstrap::CellAt, http::endpoint::Endpoint};
+use crate::http::endpoint::Endpoint;
 use bulkhead_api::{AtStake, Operation, Recovery, WrittenOffAccount};
+use bulkhead_hosting::bootstrap::CellAt;
 
 pub const AT_STAKE: Endpoint<(), AtStake, 1> =
     Endpoint::get("/v1/cells/{cell}/write-off", "Show what would be lost by writing off the cell.");

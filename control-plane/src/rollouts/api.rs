@@ -25,13 +25,13 @@ use crate::{
         hosts::LISTENED_AFTER,
         rollouts::{REACHED_BYTES, RECORD_PERCENT_MAX, WAVE_REQUESTS_MAX},
     },
-    provision::{
-        builds::{self, About, Formats},
-        hosts::home::Home,
-        programs::{Group, Process},
-    },
+    provision::programs::{Group, Process},
 };
 use axum::{Json, extract::State};
+use bulkhead_hosting::{
+    builds::{self, About, Formats},
+    home::Home,
+};
 use bulkhead_model::CellId;
 use futures::future::join_all;
 use http::StatusCode;
@@ -207,12 +207,13 @@ mod tests {
     use crate::{
         directory::{
             command::{Command, RecoveryStep},
-            record::rollout::{Instance, Reached},
+            record::rollout::Reached,
         },
         limits::IMPORT_BYTES,
         recovery::snapshot::{self, DirectorySnapshot},
         testing::World,
     };
+    use bulkhead_hosting::run_file::Instance;
     use bulkhead_model::{FleetId, NodeId, Timestamp};
 
     fn fleet_of(count: usize) -> (BuildRollout, Vec<Process>) {
@@ -258,7 +259,8 @@ mod tests {
     #[tokio::test]
     async fn a_cell_that_fails_to_report_its_format_is_not_taken_for_an_old_one() {
         let world = World::start().await;
-        let (cells, about) = ([("c1".parse().expect("a label"), world.record("c1"))], About::own(1));
+        let cells = [("c1".parse().expect("a label"), world.record("c1"))];
+        let about = About::own(1, crate::directory::format::NEWEST);
         world.cell.lock().is_old = true;
         assert!(has_new_format(&world.cx, &about, &cells).await.is_ok_and(|is_newer| is_newer));
         world.cell.lock().is_old = false;

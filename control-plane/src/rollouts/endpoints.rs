@@ -5,8 +5,8 @@
 use crate::{
     directory::record::rollout::{BuildRollout, Pace, Proof},
     http::endpoint::Endpoint,
-    provision::builds::About,
 };
+use bulkhead_hosting::builds::About;
 use bulkhead_model::CellId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

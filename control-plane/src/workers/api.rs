@@ -4,14 +4,13 @@ use super::endpoints::{self, Worker};
 use crate::{
     context::{Context, controller::why_idle},
     directory::{command::workers::WorkerCommand, read, record::workers::WorkerRecord},
-    dispatch::wire::{WorkerOrders, WorkerPoll},
     http::{
         access::Gatekeeper,
         error::{Failure, Reply},
         extract::Id,
         routes::Routes,
     },
-    limits::workers::{LABEL_BYTES_MAX, POLL_WAIT, REQUEST_BYTES_MAX},
+    limits::workers::REQUEST_BYTES_MAX,
 };
 use axum::{
     Extension, Json,
@@ -19,6 +18,10 @@ use axum::{
 };
 use bulkhead_model::HostName;
 use bulkhead_service::config::read_token;
+use bulkhead_worker::{
+    limits::workers::{LABEL_BYTES_MAX, POLL_WAIT},
+    wire::{WorkerOrders, WorkerPoll},
+};
 use http::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;

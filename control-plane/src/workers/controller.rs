@@ -3,9 +3,10 @@
 use crate::{
     context::{Context, controller::Controller},
     directory::{DirectoryError, command::workers::WorkerCommand, format::V12, read, record::workers::WorkerRecord},
-    limits::{RECONCILE_INTERVAL, workers::UNATTENDED_AFTER},
+    limits::RECONCILE_INTERVAL,
 };
 use bulkhead_service::jobs::Job;
+use bulkhead_worker::limits::workers::UNATTENDED_AFTER;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 

@@ -4,25 +4,25 @@
 
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};
+use bulkhead_agent::runner::Agent;
 use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
 use bulkhead_control_plane::{
-    agent::runner::Agent,
     directory::{
         Directory,
         command::{Command, hosts::HostCommand},
         read,
-        record::hosts::{HostRecord, Machine, Roles, Turn},
+        record::hosts::{HostRecord, Turn},
     },
     machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,
-        hosts::{
-            home::{Home, Identity},
-            wire::FleetSecret,
-        },
         local::files::Surroundings,
         nodes::{Of, Progress},
     },
+};
+use bulkhead_hosting::{
+    home::{Home, Identity},
+    wire::{FleetSecret, Machine, Roles},
 };
 use bulkhead_model::{
     Blueprint, CellId, HostName, NodeId,

@@ -3,7 +3,7 @@
 use super::load_test::REFUSES;
 use anyhow::Context as _;
 use bulkhead_api::{Cell, CellState, Operation, StampCell, Status};
-use bulkhead_control_plane::bootstrap::BootstrapMode;
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::NodeId;
 use bulkhead_service::{
     auth::Token,

@@ -14,7 +14,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
 
 /// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
-const CRATES: [(&str, &[&str]); 31] = [
+const CRATES: [(&str, &[&str]); 34] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -27,8 +27,9 @@ const CRATES: [(&str, &[&str]); 31] = [
     ("crates/moves", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
-    ("console", &["model service s3-client"]),
-    ("router", &["fuzzing model s3 service console"]),
+    ("router", &["fuzzing model s3 service"]),
+    // Only the executable depends on it, so that a change to the console recompiles neither the router nor the cell.
+    ("console", &["model service s3-client router"]),
     ("dns", &["model service router"]),
     ("cell/limits", &[SHARED]),
     ("cell/index", &[SHARED, "cell-limits"]),
@@ -41,16 +42,26 @@ const CRATES: [(&str, &[&str]); 31] = [
     ("cell", &[SHARED, CELL, "router"]),
     // Only for operators, so that a change to their API recompiles neither the router nor the cell.
     ("control-plane/api", &["model"]),
-    ("control-plane", &["api fuzzing model service replica moves s3-client oidc"]),
-    ("control-plane/cli", &["api fuzzing model service replica moves control-plane archive oidc"]),
+    ("control-plane/hosting", &["api model service"]),
+    ("control-plane/agent", &["api model service hosting worker"]),
+    // Needs `replica` only to convert `StoreError` into `BackupError` for the control plane.
+    ("control-plane/worker", &["api model service replica moves s3-client"]),
+    ("control-plane", &["api fuzzing model service replica moves s3-client oidc hosting worker agent"]),
+    ("control-plane/cli", &["api fuzzing model service replica moves control-plane hosting agent archive oidc"]),
     ("loadtest", &["api model"]),
     ("loadtest/drills", &["api model loadtest"]),
     // Only chooses which of them to be.
-    ("bulkhead", &["service console router dns cell cell-index control-plane cli loadtest drills"]),
+    (
+        "bulkhead",
+        &["service console router dns cell cell-index control-plane hosting agent worker cli loadtest drills"],
+    ),
     // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    ("tests/simulation", &[SHARED, CELL, "api pieces cell router control-plane cli loadtest"]),
+    ("tests/simulation", &[SHARED, CELL, "api pieces cell router control-plane hosting worker cli loadtest"]),
 ];
 const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
+
+/// The dependencies in [`CRATES`] that only tests may have.
+const TESTS_ONLY: [(&str, &str); 2] = [("control-plane", "agent"), ("control-plane/agent", "worker")];
 
 /// The roles of files in a subject of the control plane, by level. A file may use its own role and lower levels.
 const ROLES: [&[&str]; 5] =
@@ -155,6 +166,17 @@ fn crates_depend_only_in_the_allowed_direction() {
         broken.extend(named.filter(|name| !is_allowed(name)).map(|name| format!("{dir} depends on {name}")));
     }
     assert_none("a crate is listed in CRATES, with all that it depends on", &broken);
+}
+
+#[test]
+fn some_crates_meet_only_in_tests() {
+    for (dir, name) in TESTS_ONLY {
+        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        let mut sections = manifest.split("\n[").filter(|section| !section.starts_with("dev-dependencies]"));
+        let dependency = format!("\nbulkhead-{name}");
+
+        assert!(!sections.any(|section| section.contains(&dependency)), "only the tests of {dir} may depend on {name}");
+    }
 }
 
 #[test]

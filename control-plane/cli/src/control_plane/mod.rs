@@ -7,10 +7,12 @@ use super::{CliError, Connection, Output, Settings, output::time};
 use crate::endpoints::recovery;
 use bulkhead_api::Recovery;
 use bulkhead_control_plane::{
-    bootstrap::{BootstrapMode, CellAt},
     config::Config,
-    provision::hosts::home::Home,
     recovery::snapshot::{DirectorySnapshot, SnapshotError},
+};
+use bulkhead_hosting::{
+    bootstrap::{BootstrapMode, CellAt},
+    home::Home,
 };
 use bulkhead_model::text::count;
 use bulkhead_service::{config, durable};

@@ -5,14 +5,16 @@ use super::{Settings, taken, text};
 use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
 use bulkhead_api::Recovery;
 use bulkhead_control_plane::{
-    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     config::Config,
-    limits::POLL_PAUSE,
-    provision::local::run_file::{Role, RunFile},
     recovery::{
         controller::snapshots,
         snapshot::{DirectorySnapshot, SnapshotError},
     },
+};
+use bulkhead_hosting::{
+    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
+    limits::POLL_PAUSE,
+    run_file::{Role, RunFile},
 };
 use bulkhead_model::{
     FleetId,

@@ -3,15 +3,13 @@
 use super::Settings;
 use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, question::Yes};
 use bulkhead_api::Status;
-use bulkhead_control_plane::{
+use bulkhead_control_plane::config::Config;
+use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
-    config::Config,
+    files::replace,
     limits::POLL_PAUSE,
-    provision::local::{
-        files::replace,
-        process::End,
-        run_file::{Role, RunFile},
-    },
+    process::End,
+    run_file::{Role, RunFile},
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{config, env::Clock};

@@ -2,25 +2,23 @@
 
 use super::system::{self, as_owner};
 use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_PATIENCE, node, question::Yes};
+use bulkhead_agent::{
+    check::{self, Checked, Place},
+    machine,
+};
 use bulkhead_control_plane::{
-    agent::{
-        check::{self, Checked, Place},
-        machine,
-    },
-    directory::record::hosts::{Machine, Roles},
     http::endpoint::{Call, Endpoint},
-    limits::{API_TIMEOUT, POLL_PAUSE},
-    provision::{
-        builds,
-        hosts::{
-            error::{HostError, at},
-            home::{self, Home, Identity},
-            rules::REMOVED,
-            wire::{AskTerms, Duty, Enrol, Enrolled, Secret, Terms, ports},
-        },
-        local::files::{private_dir, replace, write_once},
-    },
+    limits::API_TIMEOUT,
+    provision::hosts::rules::REMOVED,
     secrets,
+};
+use bulkhead_hosting::{
+    builds,
+    error::{HostError, at},
+    files::{private_dir, replace, write_once},
+    home::{self, Home, Identity},
+    limits::POLL_PAUSE,
+    wire::{AskTerms, Duty, Enrol, Enrolled, Machine, Roles, Secret, Terms, ports},
 };
 use bulkhead_model::HostName;
 use bulkhead_service::{

@@ -16,13 +16,11 @@ use crate::{
     limits::INVITATION_SECONDS,
     progress::{Amount, Progress},
 };
-use bulkhead_control_plane::{
-    directory::record::hosts::{Roles, WorkerRole},
-    limits::hosts::REPORT_INTERVAL,
-    provision::hosts::{
-        home::Home,
-        wire::{Host, HostState, Invite, Invited, WORKER},
-    },
+use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::Invite};
+use bulkhead_hosting::{
+    home::Home,
+    limits::REPORT_INTERVAL,
+    wire::{Host, HostState, Invited, Roles, WORKER},
 };
 use bulkhead_model::{
     Az, HostName,

@@ -1,7 +1,7 @@
 //! Starts and stops the host agent, and lets commands that run as root write files as the agent's user.
 
 use crate::CliError;
-use bulkhead_control_plane::provision::hosts::home::{self, Home};
+use bulkhead_hosting::home::{self, Home};
 use rustix::{
     process::{Gid, Uid, geteuid},
     thread,

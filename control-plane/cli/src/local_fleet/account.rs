@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{CliError, Connection, endpoints::accounts};
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, CreatedKey};
-use bulkhead_control_plane::provision::local::files::replace;
+use bulkhead_hosting::files::replace;
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::control_plane::{AccountState, Dimension, Quota, Reservation},

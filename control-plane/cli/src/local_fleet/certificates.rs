@@ -4,15 +4,10 @@
 
 use super::{DevError, dns, layout::Layout};
 use crate::{CliError, limits::DEV_CERTIFICATE_DAYS};
-use bulkhead_control_plane::{
-    authority,
-    provision::{
-        hosts::home::tls_files,
-        local::{
-            endpoints,
-            files::{private_dir, replace},
-        },
-    },
+use bulkhead_control_plane::{authority, provision::local::endpoints};
+use bulkhead_hosting::{
+    files::{private_dir, replace},
+    home::tls_files,
 };
 use bulkhead_service::{
     env::Clock,

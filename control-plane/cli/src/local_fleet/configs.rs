@@ -5,17 +5,21 @@ use super::{
     layout::{self, Layout},
 };
 use bulkhead_control_plane::{
-    bootstrap::BootstrapMode,
-    limits::RESTORE_DAYS,
     provision::{
-        ProvisionError, endpoint_file,
+        ProvisionError,
         local::{
             endpoints::{self, LocalEndpoints},
-            files::{node_dir, private_dir, replace, to_toml, write_once},
-            process::Processes,
+            files::node_dir,
         },
     },
     secrets,
+};
+use bulkhead_hosting::{
+    bootstrap::BootstrapMode,
+    endpoint_file,
+    files::{private_dir, replace, to_toml, write_once},
+    limits::RESTORE_DAYS,
+    process::Processes,
 };
 use bulkhead_model::{
     Az, NodeId,
@@ -206,7 +210,7 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     // After a rollback, an older router would reject this table in its main configuration file.
     replace(&layout.file("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
     write_endpoints(layout, choice)?;
-    replace(&layout.file("router.toml"), &to_toml(&router))
+    Ok(replace(&layout.file("router.toml"), &to_toml(&router))?)
 }
 
 /// Configures the cell endpoints of existing and future nodes.

@@ -1,7 +1,7 @@
 //! `dev up --dns`: the DNS server of a local fleet. The fleet has one if its configuration file exists.
 
 use super::{DevError, layout::Layout};
-use bulkhead_control_plane::provision::local::{
+use bulkhead_hosting::{
     files::{private_dir, replace, to_toml},
     process::Processes,
     run_file::Role,

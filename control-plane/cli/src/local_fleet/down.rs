@@ -1,10 +1,8 @@
 //! `dev down`: stops the fleet's processes.
 
 use crate::{CliError, Output};
-use bulkhead_control_plane::provision::{
-    certifications,
-    local::process::{End, Processes},
-};
+use bulkhead_control_plane::provision::certifications;
+use bulkhead_hosting::process::{End, Processes};
 use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use std::path::Path;

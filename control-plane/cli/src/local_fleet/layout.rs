@@ -1,7 +1,10 @@
 //! The files and ports of a fleet on this machine: files are below the data directory, ports above the router's S3 port.
 
 use super::{DevError, certificates};
-use bulkhead_control_plane::provision::local::{addresses, process::Spec, run_file::Role};
+use bulkhead_hosting::{
+    process::{Spec, addresses},
+    run_file::Role,
+};
 use bulkhead_model::{Az, NodeId, text::without_bom};
 use bulkhead_service::tls::TlsConfig;
 use std::{

@@ -21,10 +21,8 @@ pub use console::console;
 pub use down::down;
 pub use up::{UpOptions, up};
 
-use bulkhead_control_plane::{
-    bootstrap::BootstrapError,
-    provision::{ProvisionError, local::process::ProcessError},
-};
+use bulkhead_control_plane::provision::ProvisionError;
+use bulkhead_hosting::{bootstrap::BootstrapError, error::HostError, process::ProcessError};
 use bulkhead_model::text::{count, duration};
 use std::{path::PathBuf, time::Duration};
 
@@ -87,4 +85,6 @@ pub enum DevError {
     Process(#[from] ProcessError),
     #[error(transparent)]
     Provision(#[from] ProvisionError),
+    #[error(transparent)]
+    Host(#[from] HostError),
 }

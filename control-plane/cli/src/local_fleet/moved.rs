@@ -1,7 +1,7 @@
 //! Updates the absolute paths in cell configurations and run files after the data directory has been moved.
 
 use super::{DevError, layout::Layout};
-use bulkhead_control_plane::provision::local::{files, process::Processes};
+use bulkhead_hosting::{files, process::Processes};
 use std::{fs, io, path::PathBuf};
 
 /// Rewrites the paths if the fleet was moved. Safe to retry: the old location is read from the router's configuration, which is

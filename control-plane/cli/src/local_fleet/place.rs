@@ -2,7 +2,7 @@
 
 use super::{DevError, layout::Layout};
 use crate::limits::{ELSEWHERE_WAIT, NEW_FLEET_FREE_BYTES_MIN, OTHER_START_WAIT};
-use bulkhead_control_plane::{limits::POLL_PAUSE, provision::local::process::Processes};
+use bulkhead_hosting::{limits::POLL_PAUSE, process::Processes};
 use bulkhead_model::text::bytes;
 use bulkhead_service::env::Clock;
 use rustix::{fs::statvfs, process::geteuid};

@@ -16,15 +16,15 @@ use crate::{
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
-    bootstrap::BootstrapMode,
     directory::rules::cell,
-    limits::{POLL_PAUSE, USAGE_FRESH},
-    provision::local::{
-        plan,
-        process::{Hold, Processes, Spec, log_tail},
-        programs,
-        run_file::{Role, RunFile},
-    },
+    limits::USAGE_FRESH,
+    provision::local::{plan, programs},
+};
+use bulkhead_hosting::{
+    bootstrap::BootstrapMode,
+    limits::POLL_PAUSE,
+    process::{Hold, Processes, Spec, log_tail},
+    run_file::{Role, RunFile},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{

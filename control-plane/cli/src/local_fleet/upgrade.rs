@@ -7,14 +7,12 @@ use crate::{
     limits::{DEV_STAMP_WAIT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
     rollout,
 };
-use bulkhead_control_plane::{
-    directory::record::rollout::Pace,
-    limits::hosts::CONFIG_CHECK_TIMEOUT,
-    provision::local::{
-        files,
-        process::{Processes, Spec},
-        run_file::RunFile,
-    },
+use bulkhead_control_plane::directory::record::rollout::Pace;
+use bulkhead_hosting::{
+    files,
+    limits::CONFIG_CHECK_TIMEOUT,
+    process::{Processes, Spec},
+    run_file::RunFile,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};

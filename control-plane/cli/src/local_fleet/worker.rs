@@ -1,9 +1,9 @@
 //! The transfer worker of a local fleet.
 
 use super::{DevError, configs, layout::Layout};
-use bulkhead_control_plane::provision::local::{
+use bulkhead_control_plane::provision::local::plan;
+use bulkhead_hosting::{
     files::{replace, to_toml},
-    plan,
     process::{Processes, Spec},
 };
 use bulkhead_service::tls::TlsConfig;

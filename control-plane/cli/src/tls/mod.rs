@@ -7,10 +7,8 @@ pub use renew::fuzz;
 
 use super::{CliError, Output};
 use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_DAYS};
-use bulkhead_control_plane::{
-    authority,
-    provision::local::files::{private_dir, replace},
-};
+use bulkhead_control_plane::authority;
+use bulkhead_hosting::files::{private_dir, replace};
 use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;

@@ -27,7 +27,7 @@ use crate::{
         cells::{down, refuses, vouched},
         headroom,
     },
-    provision::{ProvisionError, local::files::to_toml},
+    provision::ProvisionError,
 };
 use axum::{
     Json,
@@ -35,6 +35,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell};
+use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{Blueprint, CellId, NodeId, text};
 use bytes::Bytes;
 use http::{StatusCode, header};

@@ -32,11 +32,12 @@ use crate::{
     provision::{
         ProvisionError, Provisioner,
         certifications::Attempt,
-        local::{Local, files::to_toml},
+        local::Local,
         nodes::{Of, Progress},
     },
 };
 use bulkhead_api::{CellNode, CellState};
+use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{Form, HeldAccount, Member},

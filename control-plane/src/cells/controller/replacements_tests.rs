@@ -1,17 +1,14 @@
 //! Tests of node replacement one step at a time: the leading process may die after any step.
 
 use super::tests::{c2, end_all, local, one_life, record, stamp};
-use crate::{
-    directory::command::Command,
-    provision::{Provisioner, local::process::Processes},
-    testing::World,
-};
+use crate::{directory::command::Command, provision::Provisioner, testing::World};
 use axum::{
     Json, Router,
     extract::State,
     routing::{get, post, put},
 };
 use bulkhead_api::{CellNode, CellState};
+use bulkhead_hosting::process::Processes;
 use bulkhead_model::{
     NodeId,
     api::cell::{CellUsage, Member, NodeStatus, Voters},

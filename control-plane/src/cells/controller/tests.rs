@@ -8,11 +8,7 @@ use crate::{
     limits::FAILED_PASSES_TOLD,
     provision::{
         Provision, Provisioner,
-        local::{
-            LocalConfig,
-            files::Surroundings,
-            process::{End, Processes},
-        },
+        local::{LocalConfig, files::Surroundings},
     },
     recovery::rules::compare::Held,
     testing::{BLUEPRINT, BUILD, World},
@@ -22,6 +18,7 @@ use axum::{
     routing::{get, post},
 };
 use bulkhead_api::{CellNode, CellState};
+use bulkhead_hosting::process::{End, Processes};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::cell::{CellUsage, HeldAccount, NodeStatus},

@@ -3,8 +3,9 @@
 use super::{CommandSet, variant_name};
 use crate::directory::{
     format::{V10, V12},
-    record::hosts::{DesiredState, HostRecord, NodeRef, Roles, Turn, WorkerRole},
+    record::hosts::{DesiredState, HostRecord, Turn, WorkerRole},
 };
+use bulkhead_hosting::wire::{NodeRef, Roles};
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
 

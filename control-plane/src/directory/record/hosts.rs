@@ -2,8 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_api::CellNode;
-use bulkhead_model::{Az, CellId, NodeId, Timestamp};
+use bulkhead_hosting::wire::{Machine, NodeRef, Roles};
+use bulkhead_model::{Az, CellId, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -97,46 +97,6 @@ pub enum DesiredState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedHost {
     pub address: IpAddr,
-}
-
-/// The name of a node's process, such as `c1-2`.
-pub fn node_name(cell: &CellId, node: NodeId) -> String {
-    format!("{cell}-{node}")
-}
-
-/// A machine, as it was measured when it joined.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Machine {
-    /// A digest of `/etc/machine-id`, if it has one.
-    pub id: Option<String>,
-    pub cores: u64,
-    pub memory_bytes: u64,
-    /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
-    pub syncs_per_second: u64,
-    pub write_bytes_per_second: u64,
-}
-
-/// A node of a cell. `requested` tells the cell from every other of its name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NodeRef {
-    pub cell: CellId,
-    pub requested: Timestamp,
-    pub node: CellNode,
-}
-
-impl NodeRef {
-    /// The name of its process, such as `c1-2`.
-    pub fn name(&self) -> String {
-        node_name(&self.cell, self.node.node)
-    }
-}
-
-/// What a host runs beside the node of a cell, which any host may get.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct Roles {
-    pub control_plane: bool,
-    pub router: bool,
 }
 
 /// The role of running a transfer worker. Stored separately, because [`Roles`] and [`HostRecord`] are part of released commands.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+use bulkhead_hosting::run_file::Instance;
 use bulkhead_model::{CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -88,16 +89,6 @@ pub struct Reached {
     pub process: String,
     /// As it was first seen with the build. Another instance in the same boot means that it has crashed.
     pub instance: Option<Instance>,
-}
-
-/// One run of a process, from its start to its end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Instance {
-    pub pid: u32,
-    /// Clock ticks from boot to its start (`/proc/<pid>/stat`, field 22).
-    pub start_ticks: u64,
-    /// The id of the boot in which the process started.
-    pub boot: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,8 +4,9 @@
 //! verified certificate, or because the configuration requires none.
 
 use bulkhead_api::{CellNode, CellState, ClosedBy};
-use bulkhead_model::{CellId, Timestamp, restrictions::Restrictions, routing::NodeRoute};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use bulkhead_model::{CellId, restrictions::Restrictions, routing::NodeRoute};
+
+pub use bulkhead_api::dates::time;
 
 /// A name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -160,13 +161,6 @@ pub fn name(state: &CellState) -> &'static str {
         CellState::Failed { .. } => "failed",
         CellState::Lost => "lost",
     }
-}
-
-/// A time in RFC 3339.
-pub fn time(at: Timestamp) -> String {
-    let seconds = i64::try_from(at.seconds()).unwrap_or(i64::MAX);
-    let time = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(&Rfc3339).ok());
-    time.unwrap_or_else(|| format!("{} ms", at.0))
 }
 
 /// Transitions of version 1. Its commands must keep their behaviour.

@@ -20,7 +20,6 @@ use crate::{
         extract::Body,
     },
     limits::hosts::ENROLMENT_BYTES_MAX,
-    provision::hosts::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
 };
 use axum::{
     Json, Router,
@@ -28,6 +27,7 @@ use axum::{
     routing::post,
 };
 use bulkhead_api::Role;
+use bulkhead_hosting::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms};
 use bulkhead_model::NodeId;
 use bulkhead_service::{auth::Token, build};
 use std::collections::BTreeMap;

@@ -12,31 +12,25 @@ use crate::{
         format, read,
         record::hosts::Turn,
     },
+    hosts::endpoints::Invite,
     http::{
         access::{HOST, digest},
         error::{Failure, Reply},
         extract::{self, Body},
         routes::Routes,
     },
-    limits::{
-        hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
-        workers::LABEL_BYTES_MAX,
-    },
-    provision::{
-        hosts::{
-            Hosts,
-            wire::{Answer, Host, Invite, Invited, Report, Secret},
-        },
-        long_poll,
-    },
+    limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
+    provision::{hosts::Hosts, long_poll},
     secrets,
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_hosting::wire::{Answer, Host, Invited, Report, Secret};
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls;
+use bulkhead_worker::limits::workers::LABEL_BYTES_MAX;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
 

@@ -8,17 +8,14 @@ use crate::{
         error::{Failure, Reply},
         extract::Body,
     },
-    provision::{
-        hosts::wire::{Server, ServerOrders, ServerReport},
-        long_poll,
-        terraform::programs::Supervisors,
-    },
+    provision::{long_poll, terraform::programs::Supervisors},
     rollouts::api::program,
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
+use bulkhead_hosting::wire::{Server, ServerOrders, ServerReport};
 
 fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
     cx.provisioner

@@ -10,13 +10,14 @@ use crate::{
         command::{CommandSet as _, Done, Refusal, hosts::HostCommand},
         format, keys, read,
         record::{
-            hosts::{DesiredState, HostRecord, NodeRef, Placed},
+            hosts::{DesiredState, HostRecord, Placed},
             rollout::BuildRollout,
         },
     },
     limits::hosts::{HOSTS_MAX, HOSTS_MAX_V10, INVITATION_KEPT, INVITATIONS_MAX, INVITATIONS_MAX_V10},
     provision::hosts,
 };
+use bulkhead_hosting::wire::NodeRef;
 use bulkhead_model::HostName;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::{
         read,
         record::{
             Cell,
-            hosts::{DesiredState, HostRecord, Machine, NodeRef, Placed, Roles, Turn, WorkerRole},
+            hosts::{DesiredState, HostRecord, Placed, Turn, WorkerRole},
         },
     },
     hosts::rules::fit,
@@ -18,13 +18,15 @@ use crate::{
         hosts::{
             rules::{Seen, choose},
             turns::{self, Next},
-            wire::{Host, HostState, ProcessReport, Report},
         },
-        local::files::to_toml,
         reports::Reports,
     },
 };
 use bulkhead_api::{CellNode, CellState};
+use bulkhead_hosting::{
+    files::to_toml,
+    wire::{Host, HostState, Machine, NodeRef, ProcessReport, Report, Roles},
+};
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
 
 const GIB: u64 = 1 << 30;

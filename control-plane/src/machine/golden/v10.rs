@@ -5,8 +5,8 @@ use crate::{
     directory::{
         command::{Outcome, Refusal, hosts::HostCommand},
         record::{
-            hosts::{DesiredState, HostRecord, Placed, RemovedHost, Roles, Turn},
-            rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
+            hosts::{DesiredState, HostRecord, Placed, RemovedHost, Turn},
+            rollout::{BuildRollout, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
         },
     },
     hosts::{
@@ -15,6 +15,7 @@ use crate::{
     },
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
+use bulkhead_hosting::{run_file::Instance, wire::Roles};
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 
 #[test]

@@ -1,11 +1,9 @@
 //! Problems of one node of a cell: its process, its disk, its clock and its jobs.
 
 use super::{Found, NOTHING_YET, outage, unknown, warning};
-use crate::{
-    directory::record::expelled::ExpelledWrites,
-    limits::{CLOCK_APART, JOB_FAILURES_SHOWN},
-};
+use crate::{directory::record::expelled::ExpelledWrites, limits::JOB_FAILURES_SHOWN};
 use bulkhead_api::health::Kind;
+use bulkhead_hosting::limits::CLOCK_APART;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},

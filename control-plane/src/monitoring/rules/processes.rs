@@ -1,11 +1,9 @@
 //! Problems of routers, hosts, the control plane's own nodes, and TLS certificates.
 
 use super::{Found, NOTHING_YET, outage, unknown, warning};
-use crate::{
-    limits::PRESENCE_LOST,
-    provision::hosts::wire::{Host, HostState},
-};
+use crate::limits::PRESENCE_LOST;
 use bulkhead_api::{TlsStatus, health::Kind};
+use bulkhead_hosting::wire::{Host, HostState};
 use bulkhead_model::{NodeId, Timestamp, api::control_plane::Process, text};
 use std::time::Duration;
 

@@ -10,13 +10,14 @@ use crate::{
         rules::cell::time,
     },
     limits::{OPERATION_STUCK, standbys::IN_SYNC_OLD},
-    transfers::backups::{archive::days, record::BackupRecord},
+    transfers::backups::record::BackupRecord,
 };
 use bulkhead_api::{
     BackupRestore,
     health::{Kind, Severity},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, text};
+use bulkhead_worker::backups::archive::days;
 use std::time::Duration;
 
 fn warning(kind: Kind, subject: String, what: String, help: &str) -> Found {

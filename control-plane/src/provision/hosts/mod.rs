@@ -1,13 +1,10 @@
-//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::agent`]).
+//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it.
 //!
 //! The provisioner only writes desired states into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
 //! memory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-pub mod error;
-pub mod hardware;
-pub mod home;
 pub mod index;
 mod nodes;
 mod orders;
@@ -16,30 +13,25 @@ pub mod rules;
 #[cfg(test)]
 mod tests;
 pub mod turns;
-pub mod wire;
 
 use super::{ProvisionError, blueprints::Blueprints, long_poll::LongPoll, reports::Reports};
 use crate::{
-    directory::{
-        Directory,
-        changes::Tracker,
-        command::hosts::HostCommand,
-        keys, read,
-        record::hosts::{DesiredState, NodeRef},
-    },
+    directory::{Directory, changes::Tracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState},
     limits::hosts::SILENT_AFTER,
+};
+use bulkhead_hosting::{
+    home::Home,
+    wire::{Host, NodeRef, Report},
 };
 use bulkhead_model::{CellId, HostName};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
-use home::Home;
 use parking_lot::Mutex;
 use rules::Seen;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::time::Instant;
-use wire::Report;
 
 /// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/operators/servers.md). `bulkhead-host` writes this.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -71,10 +63,10 @@ pub struct Hosts {
     pub reports: Reports<HostName, Report>,
     /// The hosts whose turn is delayed because a cell needs their data, as of the last check.
     pub needed_for_data: Mutex<Vec<(HostName, CellId)>>,
-    /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
+    /// The cached value of [`bulkhead_hosting::wire::Orders::routers_are_unrestricted`], with its time.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that need attention.
-    pub troubled: Mutex<Option<(Revision, Vec<wire::Host>)>>,
+    pub troubled: Mutex<Option<(Revision, Vec<Host>)>>,
     index: Mutex<(Tracker, Arc<index::Index>)>,
     long_poll: LongPoll<orders::Shared>,
     clock: Clock,

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     directory::{
         DirectoryError, read,
-        record::hosts::{DesiredState, NodeRef, Placed, Turn},
+        record::hosts::{DesiredState, Placed, Turn},
     },
     limits::CELL_STEP_DEADLINE,
     provision::{
@@ -19,6 +19,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_api::CellNode;
+use bulkhead_hosting::wire::NodeRef;
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, time::Duration};
 

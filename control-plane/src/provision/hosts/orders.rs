@@ -1,24 +1,25 @@
 //! Builds a host's orders from its record, and issues its TLS certificate.
 
-use super::{
-    Hosts, programs,
-    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret, WorkerSetup},
-};
+use super::{Hosts, programs};
 use crate::{
     authority,
     directory::{
         format, read,
-        record::hosts::{DesiredState, HostRecord, NodeRef, Turn, WorkerRole},
+        record::hosts::{DesiredState, HostRecord, Turn, WorkerRole},
     },
-    limits::hosts::{CERTIFICATE_DAYS, REPORT_INTERVAL},
+    limits::hosts::CERTIFICATE_DAYS,
     provision::{
         ProvisionError,
-        local::files::to_toml,
         long_poll::tag,
         tokens::{self, derive},
     },
 };
 use bulkhead_api::CellState;
+use bulkhead_hosting::{
+    files::to_toml,
+    limits::REPORT_INTERVAL,
+    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret, WorkerSetup},
+};
 use bulkhead_model::HostName;
 use bulkhead_replica::Reader;
 use bulkhead_service::auth::Token;

@@ -1,10 +1,6 @@
 //! Rollouts on hosts. The orders specify a build for each process, and the agents install it.
 
-use super::{
-    Hosts,
-    rules::Seen,
-    wire::{Builds, CONTROL_PLANE, ROUTER, WORKER, ports},
-};
+use super::{Hosts, rules::Seen};
 use crate::{
     directory::{
         read,
@@ -16,6 +12,7 @@ use crate::{
     },
 };
 use async_trait::async_trait;
+use bulkhead_hosting::wire::{Builds, CONTROL_PLANE, ROUTER, WORKER, ports};
 use bulkhead_model::{HostName, NodeId};
 use bulkhead_replica::Reader;
 use std::{net::SocketAddr, path::PathBuf};

@@ -1,11 +1,11 @@
 //! Decides whether a host can join or leave, and which host runs a node. Pure.
 
-use super::{
+use crate::directory::record::hosts::{DesiredState, HostRecord, Turn};
+use bulkhead_api::CellNode;
+use bulkhead_hosting::{
     hardware,
     wire::{Report, ports},
 };
-use crate::directory::record::hosts::{DesiredState, HostRecord, Turn};
-use bulkhead_api::CellNode;
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, text};
 use std::net::SocketAddr;
 

@@ -1,22 +1,23 @@
 //! Tests of orders and reports.
 
-use super::{
-    Hosts, HostsConfig,
-    wire::{Orders, Report},
-};
+use super::{Hosts, HostsConfig};
 use crate::{
     directory::{
         command::{hosts::HostCommand, workers::WorkerCommand},
         format, read,
         record::{
-            hosts::{HostRecord, Roles, Turn, WorkerRole},
+            hosts::{HostRecord, Turn, WorkerRole},
             workers::WorkerRecord,
         },
     },
     hosts::{apply::tests::record, plan::troubled},
-    limits::hosts::{HEARTBEAT, SILENT_AFTER},
+    limits::hosts::SILENT_AFTER,
     provision::{long_poll::tag, programs::Programs as _},
     testing::World,
+};
+use bulkhead_hosting::{
+    limits::HEARTBEAT,
+    wire::{Orders, Report, Roles},
 };
 use bulkhead_model::{HostName, NodeId};
 use std::pin::pin;

@@ -3,14 +3,12 @@
 //! A host gets its turn only while its peers in the other AZs are ready. A cell, the control plane and the routers therefore lose at most one AZ, and
 //! a bad configuration does not spread beyond one host.
 
-use super::{
-    rules::{CONTROL_PLANE_NODES, Seen},
-    wire::{CONTROL_PLANE, HostState, ROUTER},
-};
+use super::rules::{CONTROL_PLANE_NODES, Seen};
 use crate::directory::{
     record::{Cell, hosts::Turn},
     rules::cell,
 };
+use bulkhead_hosting::wire::{CONTROL_PLANE, HostState, ROUTER};
 use bulkhead_model::CellId;
 use std::collections::{BTreeMap, BTreeSet};
 

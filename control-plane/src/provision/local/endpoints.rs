@@ -1,8 +1,8 @@
 //! Cell endpoints of a local fleet. DNS answers carry no port, so all nodes use the same ports, each on its own
 //! loopback address.
 
-use super::files::to_toml;
-use crate::provision::{ProvisionError, endpoint_file};
+use crate::provision::ProvisionError;
+use bulkhead_hosting::{endpoint_file, files::to_toml};
 use bulkhead_service::tls::TlsFiles;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -39,7 +39,7 @@ pub fn address(offset: u16) -> Ipv4Addr {
 pub fn configure(cells: &Path, config: &Path, s3: SocketAddr) -> Result<(), ProvisionError> {
     let shared = endpoint_file::read(cells)?.map(|text| toml::from_str::<LocalEndpoints>(&text)).transpose();
     let invalid = |why| ProvisionError::File { file: endpoint_file::path(cells), why: io::Error::other(why) };
-    endpoint_file::write(config, shared.map_err(invalid)?.map(|shared| shared.for_node(s3)).as_deref())
+    Ok(endpoint_file::write(config, shared.map_err(invalid)?.map(|shared| shared.for_node(s3)).as_deref())?)
 }
 
 impl LocalEndpoints {
@@ -55,8 +55,8 @@ impl LocalEndpoints {
             let tls = toml! {
                 listen = (listen(HTTPS_OFFSET))
                 [[certificates]]
-                certificate = (super::text(&files.certificate))
-                key = (super::text(&files.key))
+                certificate = (bulkhead_hosting::process::text(&files.certificate))
+                key = (bulkhead_hosting::process::text(&files.key))
             };
             endpoint.insert("tls".into(), tls.into());
         }

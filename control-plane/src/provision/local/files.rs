@@ -5,13 +5,12 @@
 use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
 use bulkhead_api::CellNode;
+use bulkhead_hosting::files::{NodeConfig, Telemetry, private_dir, replace, to_toml, write_once};
 use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp};
-use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
-use serde::Serialize;
+use bulkhead_service::{env::Rng, tls::TlsConfig};
 use std::{
     fs, io,
     net::SocketAddr,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -25,38 +24,6 @@ pub struct Surroundings {
     /// The certificate of the control plane: nodes on the same machine use it too.
     pub tls: Option<TlsConfig>,
     pub rng: Rng,
-}
-
-/// A node's configuration file, field for field what `bulkhead-cell` reads.
-#[derive(Serialize)]
-pub struct NodeConfig<'a> {
-    pub cell: &'a CellId,
-    pub node: NodeId,
-    pub az: &'a str,
-    pub data: PathBuf,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub disks: Vec<PathBuf>,
-    pub s3: SocketAddr,
-    pub admin: SocketAddr,
-    pub peer: SocketAddr,
-    pub blueprint: PathBuf,
-    pub admin_token_file: PathBuf,
-    pub peer_token_file: PathBuf,
-    pub cell_key_file: PathBuf,
-    pub control_plane: &'a [SocketAddr],
-    pub control_plane_token_file: &'a Path,
-    pub region: &'a str,
-    pub domains: &'a [String],
-    pub plain_http: bool,
-    pub telemetry: Telemetry<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls: Option<&'a TlsConfig>,
-}
-
-#[derive(Serialize)]
-pub struct Telemetry<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub otlp_endpoint: Option<&'a str>,
 }
 
 /// The path of the cell's own copy of its blueprint, which never changes.
@@ -147,7 +114,7 @@ pub fn claim(home: &Path, requested: Timestamp, is_new: bool) -> Result<(), Prov
                 && !(is_new && has_data(home).map_err(|why| failed(home, why))?) =>
         {
             private_dir(home)?;
-            replace(&mark, &format!("{}\n", requested.0))
+            Ok(replace(&mark, &format!("{}\n", requested.0))?)
         }
         Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed(&mark, why)),
         Ok(_) | Err(_) => Err(ProvisionError::OtherCell { home: home.into() }),
@@ -176,35 +143,6 @@ fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(Vec::new()),
         Err(error) => Err(error),
     }
-}
-
-/// Serializes a configuration as TOML.
-pub fn to_toml<T: Serialize>(value: &T) -> String {
-    toml::to_string(value).expect("configurations have string keys and no values that TOML lacks")
-}
-
-/// Creates a directory that only its owner may enter, and its parents.
-///
-/// # Errors
-/// When it cannot be created.
-pub fn private_dir(dir: &Path) -> Result<(), ProvisionError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|why| failed(dir, why))
-}
-
-/// Atomically writes a file that only its owner may read, unless it exists.
-///
-/// # Errors
-/// When it cannot be written.
-pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), ProvisionError> {
-    if file.try_exists().map_err(|why| failed(file, why))? { Ok(()) } else { replace(file, &content()) }
-}
-
-/// Atomically and durably writes or replaces a file that only its owner may read.
-///
-/// # Errors
-/// When it cannot be written.
-pub fn replace(file: &Path, content: &str) -> Result<(), ProvisionError> {
-    durable::replace(file, durable::PRIVATE, content.as_bytes()).map_err(|why| failed(file, why))
 }
 
 fn failed(file: &Path, why: io::Error) -> ProvisionError {
@@ -290,14 +228,5 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
-    }
-
-    #[test]
-    fn a_secret_that_cannot_be_looked_up_is_not_replaced() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let key = dir.path().join("cell.key");
-        std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
-        assert!(write_once(&key, || "another key".into()).is_err());
-        assert!(key.is_symlink());
     }
 }

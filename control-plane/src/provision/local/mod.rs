@@ -7,10 +7,7 @@
 pub mod endpoints;
 pub mod files;
 pub mod plan;
-pub mod process;
 pub mod programs;
-pub mod restarts;
-pub mod run_file;
 
 use super::{
     ProvisionError,
@@ -20,20 +17,17 @@ use super::{
 use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
 use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
+use bulkhead_hosting::{
+    process::{self, End, Processes, Spec, Started, addresses, text},
+    restarts::Restarts,
+    run_file::{Role, RunFile},
+};
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
-use process::{End, Processes, Spec, Started};
-use restarts::Restarts;
-use run_file::{Role, RunFile};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, time::Duration};
 
 /// Runs the nodes of new cells as processes on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -234,14 +228,4 @@ impl Nodes for Local {
         };
         Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).filter_map(node).collect())
     }
-}
-
-/// The addresses of a process by the name of the listener.
-pub fn addresses<const N: usize>(listeners: [(&str, SocketAddr); N]) -> BTreeMap<String, SocketAddr> {
-    listeners.into_iter().map(|(name, address)| (name.to_owned(), address)).collect()
-}
-
-/// A path as a command-line argument.
-pub fn text(path: &Path) -> String {
-    path.to_string_lossy().into_owned()
 }

@@ -1,21 +1,22 @@
 //! Rollouts on a single machine. As on a host, builds are stored in `builds/` next to the run files.
 
-use super::{
-    Local, addresses,
-    process::{End, Hold, Processes, Spec},
-    run_file::{Role, RunFile},
-    text,
-};
+use super::Local;
 use crate::{
     directory::{read, record::rollout::BuildRollout},
-    limits::{POLL_PAUSE, rollouts::SWITCH_WATCHED},
+    limits::rollouts::SWITCH_WATCHED,
     provision::{
-        ProvisionError, builds,
-        hosts::home::Home,
+        ProvisionError,
         programs::{Group, Process, Programs},
     },
 };
 use async_trait::async_trait;
+use bulkhead_hosting::{
+    builds,
+    home::Home,
+    limits::POLL_PAUSE,
+    process::{End, Hold, Processes, Spec, addresses, text},
+    run_file::{Role, RunFile},
+};
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::env::Clock;
 use std::path::{Path, PathBuf};

@@ -1,23 +1,20 @@
-//! Rollouts on machines created by Terraform. Each runs a [supervisor](crate::agent::supervisor) that reports its status and fetches its orders.
+//! Rollouts on machines created by Terraform. Each runs a supervisor that reports its status and fetches its orders.
 
 use crate::{
     directory::{
         Directory, read,
-        record::{
-            hosts::node_name,
-            rollout::{BuildRollout, RolloutState},
-        },
+        record::rollout::{BuildRollout, RolloutState},
     },
     limits::rollouts::SILENT_ROUTER_AWAITED,
     provision::{
         ProvisionError,
-        hosts::wire::{Server, ServerOrders, ServerReport},
         long_poll::{LongPoll, tag},
         programs::{Group, Process, Programs},
         reports::Reports,
     },
 };
 use async_trait::async_trait;
+use bulkhead_hosting::wire::{Server, ServerOrders, ServerReport, node_name};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::path::PathBuf;

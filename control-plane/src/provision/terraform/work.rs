@@ -10,9 +10,9 @@ use super::{
 use crate::{
     directory::record::Cell,
     limits::{TERRAFORM_ATTEMPTS, TERRAFORM_LOCK_TIMEOUT},
-    provision::local::files::{private_dir, replace},
 };
 use bulkhead_api::CellNode;
+use bulkhead_hosting::files::{private_dir, replace};
 use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp};
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{
     accounts::command::MergeRestrictions,
-    bootstrap::CellAt,
     context::Context,
     directory::{
         command::{Command, RecoveryStep},
@@ -29,6 +28,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_api::Recovery;
+use bulkhead_hosting::bootstrap::CellAt;
 use bulkhead_model::{CellId, ClaimId, restrictions::Subject};
 use bulkhead_replica::View;
 use bulkhead_service::build;

@@ -16,7 +16,6 @@ use super::{
     snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
-    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     cell_client::{CellError, Cells},
     certification::Certifier,
     context::{Context, trust::Trust},
@@ -31,6 +30,7 @@ use crate::{
     settings,
 };
 use bulkhead_api::Target;
+use bulkhead_hosting::bootstrap::{self, BootstrapError, BootstrapMode, CellAt};
 use bulkhead_model::{
     CellId, Epoch, FleetId,
     settings::{SettingValue, UNDO_DAYS, Value},

@@ -2,7 +2,6 @@
 
 use super::RecoveryError;
 use crate::{
-    bootstrap::BootstrapMode,
     directory::{
         command::{Command, DisasterCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
@@ -16,6 +15,7 @@ use crate::{
     },
 };
 use bulkhead_api::CellNode;
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::{CellId, FleetId, NodeId, api::control_plane::Figures};
 use std::collections::BTreeMap;
 

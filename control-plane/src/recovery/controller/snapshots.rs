@@ -6,12 +6,12 @@ use crate::{
         config::{HOUR, SnapshotConfig},
     },
     directory::Directory,
-    provision::local::files::private_dir,
     recovery::{
         read::{PREFIX, SUFFIX, age, times},
         snapshot::{self, SnapshotError},
     },
 };
+use bulkhead_hosting::files::private_dir;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, build, durable, jobs::Job};
 use std::{

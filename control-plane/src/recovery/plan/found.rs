@@ -1,7 +1,6 @@
 //! Discovers cells that are missing from the directory, using local processes, host reports and addresses supplied by the operator.
 
 use crate::{
-    bootstrap::CellAt,
     cell_client::Cells,
     certification::Certifier,
     directory::command::recovery::AdoptedCell,
@@ -9,6 +8,7 @@ use crate::{
     provision::Provisioner,
 };
 use bulkhead_api::CellNode;
+use bulkhead_hosting::bootstrap::CellAt;
 use bulkhead_model::{CellId, NodeId, Timestamp, api::cell::NodeStatus};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

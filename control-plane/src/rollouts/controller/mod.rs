@@ -18,7 +18,6 @@ use crate::{
         read,
         record::{
             Cell,
-            hosts::node_name,
             rollout::{BuildRollout, Proof, RolloutState, Wave},
         },
         rules::cell,
@@ -26,12 +25,13 @@ use crate::{
     limits::{RECONCILE_INTERVAL, rollouts::PROGRESS_EVERY},
     provision::{
         ProvisionError,
-        programs::{Group, Process, is_ready},
+        programs::{Group, Process},
     },
     settings::{self, plan::look, rules::of_cell},
 };
 use bake::Bake;
 use bulkhead_api::Target;
+use bulkhead_hosting::{readiness::is_ready, wire::node_name};
 use bulkhead_model::{
     CellId, Timestamp,
     settings::{COMPARE_NODES, SettingValue, Value},

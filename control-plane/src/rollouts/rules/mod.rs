@@ -9,7 +9,6 @@ use crate::{
     directory::{
         record::{
             Cell,
-            hosts::node_name,
             rollout::{BuildRollout, Reached, Restart, RolloutState, Wave},
         },
         rules::cell,
@@ -17,13 +16,11 @@ use crate::{
     limits::rollouts::{
         LEAK_BYTES, LEAK_TIMES, RESTART_PATIENCE_MAX, RESTART_PATIENCE_MIN, RESTART_TIMES, RESTARTS_KEPT,
     },
-    provision::{
-        hosts::wire::Running,
-        programs::{Group, Process},
-    },
+    provision::programs::{Group, Process},
     settings::rules::waves,
 };
 use bulkhead_api::CellState;
+use bulkhead_hosting::wire::{Running, node_name};
 use bulkhead_model::{
     CellId, Timestamp,
     text::{bytes, duration},

@@ -1,10 +1,8 @@
 //! Tests of rollouts on a fleet whose processes take two steps to start.
 
 use super::*;
-use crate::{
-    directory::record::rollout::{Instance, Pace},
-    hosts::apply::tests::node,
-};
+use crate::{directory::record::rollout::Pace, hosts::apply::tests::node};
+use bulkhead_hosting::run_file::Instance;
 use bulkhead_model::{Blueprint, NodeId};
 
 fn id(name: &str) -> CellId {

@@ -1,7 +1,9 @@
 //! API endpoints for backups and restores, shared by the server and the CLI.
 
-use crate::{context::progress::BackupProgress, http::endpoint::Endpoint};
-use bulkhead_api::{BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, StoredBackups};
+use crate::http::endpoint::Endpoint;
+use bulkhead_api::{
+    BackupProgress, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, StoredBackups,
+};
 use bulkhead_model::api::control_plane::DamagedObject;
 
 pub const LIST: Endpoint<(), Backups> =

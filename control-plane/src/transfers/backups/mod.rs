@@ -2,11 +2,12 @@
 
 pub(crate) mod api;
 pub mod apply;
-pub mod archive;
 pub mod command;
 pub mod controller;
 pub mod endpoints;
+mod error;
 pub(crate) mod plan;
 pub mod read;
 pub mod record;
-pub mod task;
+#[cfg(test)]
+mod tests;

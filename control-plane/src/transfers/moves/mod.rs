@@ -8,4 +8,3 @@ pub mod endpoints;
 pub(crate) mod plan;
 pub mod read;
 pub mod rules;
-pub mod task;

@@ -2,6 +2,5 @@
 
 pub mod controller;
 mod plan;
-pub mod task;
 #[cfg(test)]
 mod tests;

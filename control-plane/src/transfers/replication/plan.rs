@@ -1,6 +1,5 @@
 //! Locates the destinations of an account's replication rules, and checks their residency, before a worker needs them.
 
-use super::task::{Replicate, Route};
 use crate::{
     cell_client::tickets::Access,
     context::Context,
@@ -12,6 +11,7 @@ use bulkhead_model::{
     restrictions::Subject,
 };
 use bulkhead_moves::{call::Failure, ticket::Grant};
+use bulkhead_worker::replication::task::{Replicate, Route};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner and the cell of each bucket, or why it gets no replicas.

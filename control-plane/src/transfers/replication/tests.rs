@@ -1,13 +1,7 @@
 //! A replication job between simulated cells on loopback.
 
-use super::{
-    plan::{self, Destinations, Source},
-    task::Replicated,
-};
-use crate::{
-    cell_client::tickets::Access,
-    dispatch::task::{Run, Task as _},
-};
+use super::plan::{self, Destinations, Source};
+use crate::cell_client::tickets::Access;
 use axum::{Router, routing::post};
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -19,6 +13,10 @@ use bulkhead_service::{
     Env,
     client::Client,
     http::{self as server, Options},
+};
+use bulkhead_worker::{
+    replication::task::Replicated,
+    task::{Run, Task as _},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -8,4 +8,3 @@ pub mod endpoints;
 pub(crate) mod plan;
 mod read;
 pub mod record;
-pub mod task;

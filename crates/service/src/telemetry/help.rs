@@ -192,7 +192,17 @@ mod tests {
 
     #[test]
     fn every_metric_has_a_help_text_and_every_text_a_metric() {
-        let parts = ["router/src", "dns/src", "cell", "control-plane/src", "crates/replica/src", "crates/service/src"];
+        let parts = [
+            "router/src",
+            "dns/src",
+            "cell",
+            "control-plane/src",
+            "control-plane/agent/src",
+            "control-plane/hosting/src",
+            "control-plane/worker/src",
+            "crates/replica/src",
+            "crates/service/src",
+        ];
         let code: String = parts.iter().map(|part| code(&Path::new("../..").join(part))).collect();
         for kind in ["counter!(", "gauge!(", "histogram!("] {
             let named =

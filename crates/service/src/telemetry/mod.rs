@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+mod former_targets;
 mod help;
 mod metrics;
 mod otlp;
@@ -137,7 +138,7 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<
         ),
         Format::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
     };
-    let lines = lines.with_filter(EnvFilter::try_new(&config.log)?);
+    let lines = lines.with_filter(EnvFilter::try_new(former_targets::translate(&config.log))?);
     let export = spans.as_ref().map(|provider| {
         let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(identity.service));
         layer.with_filter(tracing_subscriber::filter::LevelFilter::INFO)

@@ -142,7 +142,9 @@ pub async fn router_with(
         tls: None,
         plain_http: false,
     };
-    let router = start(Env::for_tests(1), &config, Metrics::detached(), &[]).await.expect("a free port");
+    let router = start(Env::for_tests(1), &config, Metrics::detached(), |_, _, _| panic!("no console is configured"))
+        .await
+        .expect("a free port");
     router.table.wait_for(TIMEOUT, |table| (table.version > 0).then_some(())).await.expect("a table in time");
     router
 }

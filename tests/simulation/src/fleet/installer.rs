@@ -5,13 +5,13 @@ use crate::{builds::Build, net::HostId};
 use async_trait::async_trait;
 use bulkhead_cell_index::{apply::Index, format};
 use bulkhead_control_plane::{
-    directory::record::rollout::{BuildRollout, Instance},
+    directory::record::rollout::BuildRollout,
     provision::{
         ProvisionError,
-        hosts::wire::Running,
         programs::{Group, Process, Programs},
     },
 };
+use bulkhead_hosting::{run_file::Instance, wire::Running};
 use bulkhead_model::{Blueprint, NodeId};
 use parking_lot::Mutex;
 use std::{

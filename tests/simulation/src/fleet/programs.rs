@@ -8,8 +8,9 @@ use crate::{
 };
 use bulkhead_cell::node::SimulatedDisks;
 use bulkhead_cell_chunks::disk::FaultyDisk;
-use bulkhead_control_plane::{node::Simulated, worker};
+use bulkhead_control_plane::node::Simulated;
 use bulkhead_replica::MemoryDisk;
+use bulkhead_router::console::ConsoleFactory;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::de::DeserializeOwned;
@@ -88,7 +89,7 @@ pub enum Program {
     Node(Box<NodeProgram>),
     ControlPlane(Box<bulkhead_control_plane::config::Config>, MemoryDisk, Arc<Provisioner>),
     Router(Box<bulkhead_router::config::Config>),
-    Worker(Box<worker::Config>),
+    Worker(Box<bulkhead_worker::Config>),
 }
 
 type Started = Result<Box<dyn Any + Send>, String>;
@@ -162,9 +163,13 @@ impl Program {
                     .map(erased)
                     .boxed()
             }
-            Self::Worker(config) => worker::Worker::start(*config, env, Metrics::detached()).map(erased).boxed(),
+            Self::Worker(config) => {
+                bulkhead_worker::Worker::start(*config, env, Metrics::detached()).map(erased).boxed()
+            }
             Self::Router(config) => {
-                async move { erased(bulkhead_router::start(env, &config, Metrics::detached(), &[]).await) }.boxed()
+                let no_console: ConsoleFactory = |_, _, _| panic!("no console is configured");
+                async move { erased(bulkhead_router::start(env, &config, Metrics::detached(), no_console).await) }
+                    .boxed()
             }
         }
     }

@@ -13,7 +13,7 @@ use super::{
     world::{Remote, World, elapsed},
 };
 use crate::net::Wires;
-use bulkhead_control_plane::bootstrap::BootstrapMode;
+use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_service::{Env, client::Client};
 use clap::CommandFactory as _;
 use futures::{StreamExt as _, stream::FuturesUnordered};

@@ -1,15 +1,11 @@
 //! Collects the settings for `bulkhead init` from options, a file or prompts, and turns them into a plan.
 
 use crate::{CliError, blueprint, host::join, question};
-use bulkhead_control_plane::{
-    agent::machine,
-    directory::record::hosts::Roles,
-    limits::hosts::HOSTS_MAX,
-    provision::hosts::{
-        home::{self, Identity},
-        rules::CONTROL_PLANE_NODES,
-        wire::Host,
-    },
+use bulkhead_agent::machine;
+use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODES};
+use bulkhead_hosting::{
+    home::{self, Identity},
+    wire::{Host, Roles},
 };
 use bulkhead_model::{Az, HostName};
 use clap::Args;

@@ -19,23 +19,20 @@ use crate::{
     question::Yes,
 };
 use answers::{Answers, Plan};
+use bulkhead_agent::check::Place;
 use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
-    agent::check::Place,
     authority,
-    bootstrap::BootstrapMode,
-    directory::record::hosts::Machine,
-    hosts::rules::fit,
+    hosts::{endpoints::Invite, rules::fit},
     limits::hosts::CERTIFICATE_DAYS,
-    provision::{
-        builds,
-        hosts::{
-            home::{self, Home, Identity},
-            wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Orders, ROUTER, ports},
-        },
-        local::files::{replace, to_toml, write_once},
-    },
     secrets,
+};
+use bulkhead_hosting::{
+    bootstrap::BootstrapMode,
+    builds,
+    files::{replace, to_toml, write_once},
+    home::{self, Home, Identity},
+    wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Machine, Orders, ROUTER, ports},
 };
 use bulkhead_model::{CellId, NodeId, text::count};
 use bulkhead_service::{

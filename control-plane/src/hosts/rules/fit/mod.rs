@@ -5,13 +5,8 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    directory::record::hosts::Machine,
-    provision::{
-        blueprints::built_in,
-        hosts::wire::{DiskReport, Host, Report},
-    },
-};
+use crate::provision::blueprints::built_in;
+use bulkhead_hosting::wire::{DiskReport, Host, Machine, Report};
 use bulkhead_model::{
     Az, Blueprint,
     blueprint::{

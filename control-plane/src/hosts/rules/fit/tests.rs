@@ -1,16 +1,11 @@
 //! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
 
 use super::{GIB, MIB, TIB, propose, propose_with};
-use crate::{
-    directory::record::hosts::{Machine, Roles},
-    provision::{
-        blueprints::built_in,
-        hosts::{
-            hardware::shortfall,
-            wire::{DiskReport, Host, HostState, Report},
-        },
-        local::files::to_toml,
-    },
+use crate::provision::blueprints::built_in;
+use bulkhead_hosting::{
+    files::to_toml,
+    hardware::shortfall,
+    wire::{DiskReport, Host, HostState, Machine, Report, Roles},
 };
 use bulkhead_model::{Blueprint, erasure::Scheme};
 

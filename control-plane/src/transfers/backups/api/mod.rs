@@ -3,14 +3,13 @@
 pub mod damage;
 
 use super::{
-    archive::{Archive, BackupError, Survey},
     command::BackupCommand,
     endpoints,
     plan::{self, archive, history, propose, start, target},
 };
 use crate::{
     accounts::api::identities::audit,
-    context::{Context, progress::BackupProgress},
+    context::Context,
     directory::{caller, command::Refusal, read},
     http::{
         error::{Failure, Reply},
@@ -22,9 +21,11 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{
-    BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome, StoredBackups,
+    BackupProgress, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
+    StoredBackups,
 };
 use bulkhead_model::AccountId;
+use bulkhead_worker::backups::archive::{Archive, BackupError, Survey};
 use futures::future::try_join_all;
 use http::StatusCode;
 

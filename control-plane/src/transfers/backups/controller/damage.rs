@@ -11,10 +11,6 @@ use crate::{
         CELL_CALL_DEADLINE,
         damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN, SEARCH_PAUSE_MAX},
     },
-    transfers::backups::{
-        archive::{Archive, BackupError, Chain, ChainHandle, Gaps},
-        task::RepairChunks,
-    },
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, CellId};
@@ -26,6 +22,10 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
+use bulkhead_worker::backups::{
+    archive::{Archive, BackupError, Chain, ChainHandle, Gaps},
+    task::RepairChunks,
+};
 use futures::{
     FutureExt as _,
     future::{try_join, try_join_all},

@@ -1,16 +1,19 @@
-//! Runs the [tasks](crate::transfers::backups::task) of backups and restores on workers.
+//! Runs the [tasks](bulkhead_worker::backups::task) of backups and restores on workers.
 
 use crate::{
     cell_client::tickets::Access,
     context::Context,
-    dispatch::{Job, Update, task::Task},
-    transfers::backups::{
-        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup::Source, writer::Account},
-        task::{BackUp, VerifyChain},
-    },
+    dispatch::{Job, Update},
 };
 use bulkhead_api::BackupPoint;
 use bulkhead_moves::{Link, backup, call::Failure, ticket::Grant};
+use bulkhead_worker::{
+    backups::{
+        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup::Source, writer::Account},
+        task::{BackUp, VerifyChain},
+    },
+    task::Task,
+};
 
 /// The failure of a job is never evidence against a backup.
 pub(super) fn unavailable(failure: Failure) -> BackupError {

@@ -13,15 +13,12 @@ use crate::{
         rules::cell::is_routed,
     },
     limits::{ADOPTED_BUCKETS, RECONCILE_INTERVAL},
-    transfers::backups::{
-        self,
-        archive::{Archive, BackupError},
-        command::BackupCommand,
-    },
+    transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{AccountId, Timestamp, restrictions::Subject};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::jobs::Job;
+use bulkhead_worker::backups::archive::{Archive, BackupError};
 use futures::FutureExt as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -9,7 +9,6 @@ mod restores;
 mod schedule;
 
 use super::{
-    archive::{self, Archive, BackupError, backup::Source, writer::Account},
     command::BackupCommand,
     plan::{history::Recorder, propose, target},
 };
@@ -17,11 +16,15 @@ use crate::{
     accounts::plan::restrictions,
     context::{Context, workers::Pool},
     directory::{DirectoryError, read},
-    limits::backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DUE_LOOK, RESTORES_AT_ONCE},
+    limits::backups::{BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, RESTORES_AT_ONCE},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, restrictions::Subject};
 use bulkhead_moves::{backup, call::Call};
+use bulkhead_worker::{
+    backups::archive::{self, Archive, BackupError, backup::Source, writer::Account},
+    limits::backups::{BACKUP_RETRY_PAUSE, DUE_LOOK},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use schedule::{DueBackups, Upkeep, due_at};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

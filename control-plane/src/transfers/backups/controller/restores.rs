@@ -17,20 +17,15 @@ use crate::{
         record::backups::RestoreRecord,
         rules::{account::unique_email, cell},
     },
-    dispatch::{Job, Update, task::Task},
+    dispatch::{Job, Update},
     limits::{
         RECONCILE_INTERVAL,
-        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
+        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY},
     },
     transfers::{
         backups::{
-            archive::{
-                Archive, BackupError, Chain, Summary,
-                reader::{LostBlobs, Selection, leave_out},
-            },
             command::BackupCommand,
             plan::{history, propose, target},
-            task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, Restoring},
         },
         moves::plan::pace,
         standbys::{
@@ -50,6 +45,17 @@ use bulkhead_moves::{
     ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
+use bulkhead_worker::{
+    backups::{
+        archive::{
+            Archive, BackupError, Chain, Summary,
+            reader::{LostBlobs, Selection, leave_out},
+        },
+        task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, Restoring},
+    },
+    limits::backups::RESTORE_RETRY_PAUSE,
+    task::Task,
+};
 use futures::FutureExt as _;
 
 /// The follower that makes the cell maintain digests during a restore.

@@ -8,11 +8,10 @@ use crate::{
         format, keys, read,
         record::{Account, backups::BackupPlan},
     },
-    limits::backups::{DRILL_RETRY_PAUSE, DUE_LOOK},
+    limits::backups::DRILL_RETRY_PAUSE,
     transfers::{
         backups::{
             self,
-            archive::{BackupError, days},
             command::BackupCommand,
             plan::{self, propose},
             record::BackupRecord,
@@ -23,6 +22,10 @@ use crate::{
 use bulkhead_api::{BackupScope, BeginBackupRestore, Restored};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::StoreError;
+use bulkhead_worker::{
+    backups::archive::{BackupError, days},
+    limits::backups::DUE_LOOK,
+};
 use std::collections::BTreeSet;
 
 /// When a record needs work. `since` is when the target was set.

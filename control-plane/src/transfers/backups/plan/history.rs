@@ -9,10 +9,10 @@ use crate::{
         keys, read,
     },
     limits::backups::HISTORIES_WITHOUT_LISTING_MAX,
-    transfers::backups::archive::{Archive, BackupError, Event},
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_replica::{Reader, StoreError};
+use bulkhead_worker::backups::archive::{Archive, BackupError, Event};
 use std::collections::BTreeSet;
 
 /// The events of an account that the directory has.

@@ -4,10 +4,7 @@ pub mod history;
 mod locks;
 pub mod target;
 
-use super::{
-    archive::{Archive, Survey},
-    command::BackupCommand,
-};
+use super::command::BackupCommand;
 use crate::{
     accounts::plan::restrictions,
     context::Context,
@@ -23,6 +20,7 @@ use crate::{
 use bulkhead_api::{BackupPoint, BackupRestore, BeginBackupRestore, CellState, RestoreOutcome, Restored};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::Presence;
+use bulkhead_worker::backups::archive::{Archive, Survey};
 
 /// The job that reads revocations from the backup target after a recovery.
 pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";

@@ -6,10 +6,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, format::V12, read},
-    transfers::backups::{
-        archive::{Archive, BackupError, LastBackup, Note, Summary},
-        command::BackupCommand,
-    },
+    transfers::backups::command::BackupCommand,
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{
@@ -17,6 +14,7 @@ use bulkhead_model::{
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_replica::Reader;
+use bulkhead_worker::backups::archive::{Archive, BackupError, LastBackup, Note, Summary};
 use serde::Deserialize;
 
 /// # Errors

@@ -6,12 +6,13 @@ use crate::{
     http::error::Failure,
     limits::CELL_CALL_DEADLINE,
     transfers::{
-        backups::{self, archive::Summary, plan::target::last_backup},
+        backups::{self, plan::target::last_backup},
         moves,
     },
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::Presence;
+use bulkhead_worker::backups::archive::Summary;
 
 /// Refuses the failover if the backup may have changes that the copy in `to` lacks. If the failover is forced, returns
 /// a warning instead.

@@ -12,8 +12,8 @@ use crate::{
         record::moves::{CopyRecord, CopyState, DECISION_NEEDED},
     },
     dispatch::Job,
-    limits::{COPY_EXPIRY_LOOK, COPY_RETRY_PAUSE},
-    transfers::moves::{command::MoveCommand, plan::propose, task::UpdateKeptCopy},
+    limits::COPY_EXPIRY_LOOK,
+    transfers::moves::{command::MoveCommand, plan::propose},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -22,6 +22,7 @@ use bulkhead_moves::{
     discard::{self, DiscardProof},
     series::Series,
 };
+use bulkhead_worker::{limits::COPY_RETRY_PAUSE, moves::task::UpdateKeptCopy};
 use futures::FutureExt as _;
 use std::time::Duration;
 use tokio::sync::Semaphore;

@@ -9,7 +9,7 @@ use crate::{
         read::{self, moves::CopyId},
         record::moves::CopyRecord,
     },
-    dispatch::{Job, Update, task::Task},
+    dispatch::{Job, Update},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -19,6 +19,7 @@ use bulkhead_moves::{
     ticket::Grant,
 };
 use bulkhead_replica::StoreError;
+use bulkhead_worker::task::Task;
 use futures::{StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};

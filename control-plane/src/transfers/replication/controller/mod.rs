@@ -1,19 +1,15 @@
-//! Runs one [replication job](super::task) for each account that has rules or queued versions. Runs only on the leader.
+//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued versions. Runs only on the leader.
 //!
 //! Invariant: a job's destinations are read after the source cell has revoked the tickets of all earlier jobs.
 
 mod stalls;
 
-use super::{
-    plan::{self, Destinations, Source},
-    task::Replicated,
-};
+use super::plan::{self, Destinations, Source};
 use crate::{
     cell_client::CellError,
     context::{Context, workers::Pool},
     directory::{DirectoryError, changes::Tracker, keys, read, rules::cell},
     dispatch::Update,
-    limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
 };
 use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas};
 use bulkhead_moves::{
@@ -21,6 +17,10 @@ use bulkhead_moves::{
     call::Failure,
     replication::{self, Sources},
     ticket::TicketError,
+};
+use bulkhead_worker::{
+    limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
+    replication::task::Replicated,
 };
 use futures::{
     FutureExt as _, StreamExt as _,

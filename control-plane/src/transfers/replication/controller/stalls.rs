@@ -7,12 +7,12 @@ use crate::{
     },
     limits::{
         TROUBLE_AFTER,
-        standbys::{QUEUES_LOOK, STALL_REASON_CHARS_MAX, STALLS_LISTED_MAX},
-        workers::DOWN_AFTER,
+        standbys::{STALL_REASON_CHARS_MAX, STALLS_LISTED_MAX},
     },
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_service::{env::Clock, jobs::Job};
+use bulkhead_worker::limits::{standbys::QUEUES_LOOK, workers::DOWN_AFTER};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;

@@ -23,7 +23,6 @@ use crate::{
         standbys::{
             command::StandbyCommand,
             plan::{CANNOT_BE_COPIED, LastFailover},
-            task::{CopyUnsent, UnsentReport},
         },
     },
 };
@@ -35,6 +34,7 @@ use bulkhead_moves::{
     ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
+use bulkhead_worker::standbys::task::{CopyUnsent, UnsentReport};
 use bytes::Bytes;
 
 const ON_HOLD: &str = "waiting until the recovery of the directory has reached every cell";

@@ -1,18 +1,11 @@
 //! Supervises the job that updates a standby, and compares the digests that it reports.
 
-use crate::{
-    context::Context,
-    dispatch::Job,
-    limits::standbys::REPORT_AGE_MAX,
-    transfers::{
-        moves::controller::jobs,
-        standbys::task::{StandbyReport, UpdateStandby},
-    },
-};
+use crate::{context::Context, dispatch::Job, limits::standbys::REPORT_AGE_MAX, transfers::moves::controller::jobs};
 use bulkhead_api::InSync;
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_moves::{Link, call::Failure, series::Series};
 use bulkhead_service::env::Clock;
+use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use tokio::time::Instant;
 
 pub(super) struct Following {

@@ -21,7 +21,7 @@ use crate::{
         read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
-    limits::{COPY_RETRY_PAUSE, POLL_PAUSE, TROUBLE_AFTER},
+    limits::{POLL_PAUSE, TROUBLE_AFTER},
     transfers::moves::{
         self,
         command::MoveCommand,
@@ -38,6 +38,7 @@ use bulkhead_moves::{
     standby,
 };
 use bulkhead_service::fail_point::FailPoint;
+use bulkhead_worker::limits::COPY_RETRY_PAUSE;
 use following::Following;
 use futures::FutureExt as _;
 use tokio::sync::Semaphore;

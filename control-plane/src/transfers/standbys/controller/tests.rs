@@ -6,10 +6,7 @@ use super::{Comparisons, Keeper, Phase, Prover, StandbyCommand, deposed, failove
 use crate::{
     dispatch::{NO_WORKER, Update},
     testing::{ADMIN, World},
-    transfers::{
-        moves::controller::jobs::{self, DueCopies},
-        standbys::task::{StandbyReport, UpdateStandby},
-    },
+    transfers::moves::controller::jobs::{self, DueCopies},
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{
@@ -21,6 +18,7 @@ use bulkhead_moves::{
     ticket::PublicKey,
 };
 use bulkhead_service::{auth::Token, client::Client, env::Clock};
+use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::Method;

@@ -1,6 +1,6 @@
 //! The S3 store that holds the backups. It fails in every way, and its files get damaged.
 
-#[path = "../../../../../control-plane/src/transfers/backups/archive/tests/s3.rs"]
+#[path = "../../../../../control-plane/worker/src/backups/archive/tests/s3.rs"]
 mod s3;
 
 use super::{Action, Actor, Feature, Rule, backups::back_up, outages::Flaky};

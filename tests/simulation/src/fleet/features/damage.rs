@@ -19,7 +19,7 @@ use bulkhead_cell_chunks::{
 };
 use bulkhead_cell_index::encryption::stored_bytes;
 use bulkhead_cell_ops::dedup::pack::ENTRY_BYTES;
-use bulkhead_control_plane::limits::backups::STORE_TIMEOUT;
+use bulkhead_worker::limits::backups::STORE_TIMEOUT;
 
 pub struct Damage;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bulkhead_api::Recovery;
-use bulkhead_control_plane::bootstrap::{self, BootstrapMode};
+use bulkhead_hosting::bootstrap::{self, BootstrapMode};
 use bulkhead_model::RoutingTable;
 use bulkhead_replica::MemoryDisk;
 use std::{

@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use bulkhead_cell_index::format;
 use bulkhead_control_plane::{
     directory::record::rollout::{Pace, RolloutState},
-    provision::builds::About,
     rollouts::endpoints::{RolloutStatus, StartRollout},
 };
+use bulkhead_hosting::builds::About;
 use bulkhead_service::{auth::Token, client::Client};
 use http::Method;
 use std::time::Duration;
@@ -56,7 +56,10 @@ impl Feature for Upgrades {
 
 /// Calls the API, because `rollout start` installs a real executable.
 pub async fn start(fleet: &Fleet) {
-    let about = About { build: NEW_BUILD.into(), ..About::own(format::NEWEST) };
+    let about = About {
+        build: NEW_BUILD.into(),
+        ..About::own(format::NEWEST, bulkhead_control_plane::directory::format::NEWEST)
+    };
     let request = StartRollout { about, pace: Pace { bake_seconds: 0, requests: 1, finishes: true }, new_cell: false };
     let client = Client::new(Some(&Token::new(&TOKEN.to_uppercase()).expect("long enough")), None);
     let (api, timeout) = (admin(fleet.shape.control_planes()[0]), Duration::from_secs(8));

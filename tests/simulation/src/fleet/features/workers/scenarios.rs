@@ -14,8 +14,9 @@ use crate::{
     net::{CLIENTS, HostId},
 };
 use bulkhead_api::StoredBackups;
-use bulkhead_control_plane::{http::periods::exact, limits::workers::DOWN_AFTER};
+use bulkhead_control_plane::http::periods::exact;
 use bulkhead_model::Timestamp;
+use bulkhead_worker::limits::workers::DOWN_AFTER;
 use futures::future::join;
 
 pub const ACCOUNT: usize = 0;

@@ -1,0 +1,87 @@
+//! Writes the private files of a machine: secrets, and the configurations of its processes.
+
+use crate::error::{HostError, at};
+use bulkhead_model::{CellId, NodeId};
+use bulkhead_service::{durable, tls::TlsConfig};
+use serde::Serialize;
+use std::{
+    fs,
+    net::SocketAddr,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+/// A node's configuration file, field for field what `bulkhead-cell` reads.
+#[derive(Serialize)]
+pub struct NodeConfig<'a> {
+    pub cell: &'a CellId,
+    pub node: NodeId,
+    pub az: &'a str,
+    pub data: PathBuf,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<PathBuf>,
+    pub s3: SocketAddr,
+    pub admin: SocketAddr,
+    pub peer: SocketAddr,
+    pub blueprint: PathBuf,
+    pub admin_token_file: PathBuf,
+    pub peer_token_file: PathBuf,
+    pub cell_key_file: PathBuf,
+    pub control_plane: &'a [SocketAddr],
+    pub control_plane_token_file: &'a Path,
+    pub region: &'a str,
+    pub domains: &'a [String],
+    pub plain_http: bool,
+    pub telemetry: Telemetry<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<&'a TlsConfig>,
+}
+
+#[derive(Serialize)]
+pub struct Telemetry<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp_endpoint: Option<&'a str>,
+}
+
+/// Serializes a configuration as TOML.
+pub fn to_toml<T: Serialize>(value: &T) -> String {
+    toml::to_string(value).expect("configurations have string keys and no values that TOML lacks")
+}
+
+/// Creates a directory that only its owner may enter, and its parents.
+///
+/// # Errors
+/// When it cannot be created.
+pub fn private_dir(dir: &Path) -> Result<(), HostError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))
+}
+
+/// Atomically writes a file that only its owner may read, unless it exists.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), HostError> {
+    if file.try_exists().map_err(at(file))? { Ok(()) } else { replace(file, &content()) }
+}
+
+/// Atomically and durably writes or replaces a file that only its owner may read.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn replace(file: &Path, content: &str) -> Result<(), HostError> {
+    durable::replace(file, durable::PRIVATE, content.as_bytes()).map_err(at(file))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_cannot_be_looked_up_is_not_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = dir.path().join("cell.key");
+        std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
+        assert!(write_once(&key, || "another key".into()).is_err());
+        assert!(key.is_symlink());
+    }
+}

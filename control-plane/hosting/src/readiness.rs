@@ -1,0 +1,11 @@
+//! Asks a process whether it is ready.
+
+use crate::limits::{CALL_TIMEOUT, READINESS_BYTES_MAX};
+use bulkhead_service::client::{Client, full};
+use http::Method;
+use std::net::SocketAddr;
+
+pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
+    let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
+    client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
+}

@@ -1,0 +1,16 @@
+//! Converts the errors of the directory and of cells for backups and restores.
+
+use crate::{cell_client::CellError, directory::DirectoryError};
+use bulkhead_worker::backups::archive::BackupError;
+
+impl From<DirectoryError> for BackupError {
+    fn from(error: DirectoryError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+impl From<CellError> for BackupError {
+    fn from(error: CellError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}

@@ -1,0 +1,281 @@
+//! A backup target in an S3 bucket. Uses conditional writes, and object lock if it is enabled.
+//!
+//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is unknown.
+
+use super::{
+    BackupError,
+    credentials::Credentials,
+    location::{FORMS, Location},
+};
+use crate::limits::backups::{
+    LIST_REQUESTS_MAX, NAMES_MAX, READ_BYTES_MAX, STORE_RETRY_PAUSE, STORE_TIMEOUT, STORE_TRIES,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_api::{BackupTarget, dates::time};
+use bulkhead_model::Timestamp;
+use bulkhead_s3_client::{
+    RESERVED, RESERVED_IN_PATH, Signer,
+    responses::{Entry, Listing, S3Error, element, error, is_retryable, misdirection},
+};
+use bulkhead_service::{Env, client::OutsideClient, tls};
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
+use percent_encoding::utf8_percent_encode;
+use sha2::{Digest as _, Sha256};
+use std::{ops::Range, path::Path};
+
+/// The file with which conditional writes are tested.
+const PROBE: &str = "write-probe";
+
+pub struct Bucket {
+    /// Scheme and host.
+    origin: String,
+    host: String,
+    /// `/BUCKET`, or empty if the host names the bucket.
+    bucket_path: String,
+    /// Empty, or ends with a slash.
+    prefix: String,
+    credentials: Credentials,
+    client: OutsideClient,
+    /// The mode of object lock, if the bucket has it.
+    lock: Option<&'static str>,
+    env: Env,
+}
+
+impl Bucket {
+    pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        let (to, refused) = (&target.to, BackupError::Refused);
+        let Location { origin, host, bucket_path, prefix } =
+            Location::parse(to).ok_or_else(|| refused(format!("{FORMS}; http:// is allowed only for localhost")))?;
+        let file = target
+            .credentials_file
+            .as_ref()
+            .ok_or_else(|| refused("an S3 backup target requires --credentials-file".into()))?;
+        let roots =
+            || target.ca_file.as_ref().map_or_else(tls::with_system_roots, |file| tls::with_roots_in(Path::new(file)));
+        let roots = origin.starts_with("https:").then(roots).transpose().map_err(|error| refused(error.to_string()))?;
+        let mut opened = Self {
+            origin,
+            host,
+            bucket_path,
+            prefix,
+            credentials: Credentials::open(file, &target.signing_region, target.ca_file.as_deref(), env).await?,
+            client: OutsideClient::new(roots),
+            lock: None,
+            env: env.clone(),
+        };
+        let lock = opened.setting("object-lock", "ObjectLockConfiguration").await?;
+        if lock.is_some_and(|lock| lock.contains(">Enabled<")) {
+            opened.lock = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
+        } else if target.compliance {
+            return Err(refused(format!("--compliance requires object lock, which is not enabled on {to}")));
+        }
+        Ok(opened)
+    }
+
+    /// The document of a bucket setting. `None` if the store says that the bucket has none, or does not implement the setting.
+    async fn setting(&self, name: &str, root: &str) -> Result<Option<String>, BackupError> {
+        let (status, body) = self.send(Method::GET, None, &[(name, "")], &[], Bytes::new()).await?;
+        match (status, element(&body).as_deref(), error(&body).code.as_str()) {
+            (StatusCode::OK, Some(found), _) if found == root => Ok(Some(String::from_utf8_lossy(&body).into_owned())),
+            // A store that does not know the parameter may ignore it, and list the bucket.
+            (StatusCode::OK, Some("ListBucketResult"), _)
+            | (StatusCode::NOT_FOUND, _, "ObjectLockConfigurationNotFoundError")
+            | (StatusCode::NOT_IMPLEMENTED, _, "NotImplemented") => Ok(None),
+            _ => Err(self.failed(&format!("GET ?{name}"), (status, body))),
+        }
+    }
+
+    /// Sends a request for a file, or for the bucket. `query` is sorted. Retries after a temporary error or a timeout.
+    async fn send(
+        &self,
+        method: Method,
+        name: Option<&str>,
+        query: &[(&str, &str)],
+        headers: &[(&'static str, String)],
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), BackupError> {
+        let key = name.map(|name| format!("/{}{name}", self.prefix)).unwrap_or_default();
+        let path = format!("{}{}", self.bucket_path, utf8_percent_encode(&key, RESERVED_IN_PATH));
+        let path = if path.is_empty() { "/" } else { &path };
+        let query: Vec<_> =
+            query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, RESERVED))).collect();
+        let query = query.join("&");
+        let mut tries = 1;
+        loop {
+            match self.attempt((&method, path, &query), headers, body.clone()).await {
+                Ok(answer) if !is_retryable(answer.status(), answer.body()) || tries >= STORE_TRIES => {
+                    return match misdirection(&answer, &self.credentials.region) {
+                        Some(why) => Err(BackupError::Unavailable(format!("{} returned {why}", self.origin))),
+                        None => Ok((answer.status(), answer.into_body())),
+                    };
+                }
+                Err(why) if tries >= STORE_TRIES => {
+                    return Err(BackupError::Unavailable(format!("{}: {why}", self.origin)));
+                }
+                Ok(_) | Err(_) => tokio::time::sleep(STORE_RETRY_PAUSE * tries).await,
+            }
+            tries += 1;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        (method, path, query): (&Method, &str, &str),
+        headers: &[(&'static str, String)],
+        body: Bytes,
+    ) -> Result<Response<Bytes>, String> {
+        let key = self.credentials.current().await?;
+        let mut headers = [headers, &[("host", self.host.clone())]].concat();
+        headers.extend(key.session_token.map(|token| ("x-amz-security-token", token)));
+        let region = self.credentials.region.clone();
+        let signer = Signer { region, access_key_id: key.access_key_id, secret_access_key: key.secret_access_key };
+        let uri = format!("{}{path}{}{query}", self.origin, if query.is_empty() { "" } else { "?" });
+        let mut request =
+            Request::builder().method(method).uri(uri).body(body.clone()).map_err(|error| error.to_string())?;
+        let (method, path, query, now) = (method.clone(), path.to_owned(), query.to_owned(), self.env.clock.wall());
+        // Hashing a pack takes a while.
+        let signed = self.env.tasks.blocking(move || signer.sign((&method, &path, &query), &headers, &body, now)).await;
+        *request.headers_mut() = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        self.client.call(request, STORE_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
+    }
+
+    fn failed(&self, what: &str, (status, body): (StatusCode, Bytes)) -> BackupError {
+        let S3Error { code, message, .. } = error(&body);
+        BackupError::Unavailable(format!(
+            "{}{}: {what} failed with {} {code}: {message}",
+            self.origin,
+            self.bucket_path,
+            status.as_u16()
+        ))
+    }
+
+    /// Succeeds too if the file exists with these bytes: a PUT may have been stored although its response was an error, or was lost.
+    pub async fn create(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<(), BackupError> {
+        if self.put_if_absent(name, bytes.clone(), until).await? || self.holds(name, &bytes).await? {
+            return Ok(());
+        }
+        Err(BackupError::Unavailable(format!(
+            "{}{}: {name} already exists with different contents",
+            self.origin, self.bucket_path
+        )))
+    }
+
+    /// Fails unless the store refuses to overwrite a file. Otherwise two writers could replace each other's indexes.
+    pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        for _ in 0..2 {
+            if !self.put_if_absent(PROBE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
+                return Ok(());
+            }
+        }
+        Err(BackupError::Refused(format!(
+            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another target",
+            self.origin
+        )))
+    }
+
+    async fn holds(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
+        // The last range extends past the end, so that a longer file differs.
+        for start in (0..=bytes.len()).step_by(READ_BYTES_MAX) {
+            let end = start + READ_BYTES_MAX;
+            let stored = self.read(name, Some(start as u64..end as u64)).await?;
+            if stored.as_deref() != Some(&bytes[start..end.min(bytes.len())]) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if the file exists.
+    async fn put_if_absent(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<bool, BackupError> {
+        let hashed = bytes.clone();
+        let checksum = self.env.tasks.blocking(move || BASE64.encode(Sha256::digest(hashed))).await;
+        let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
+        let mut headers = vec![("if-none-match", "*".to_owned()), ("x-amz-checksum-sha256", checksum)];
+        if let Some((mode, until)) = self.lock.zip(until) {
+            headers.extend([
+                ("x-amz-object-lock-mode", mode.into()),
+                ("x-amz-object-lock-retain-until-date", time(until)),
+            ]);
+        }
+        match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
+            (StatusCode::OK, _) => Ok(true),
+            (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
+            refusal => Err(self.failed(&format!("PUT {name}"), refusal)),
+        }
+    }
+
+    pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
+        let header = (range.as_ref())
+            .map(|range| ("range", format!("bytes={}-{}", range.start, range.end.saturating_sub(1).max(range.start))));
+        match self.send(Method::GET, Some(name), &[], header.as_slice(), Bytes::new()).await? {
+            (StatusCode::PARTIAL_CONTENT, body) => Ok(Some(body)),
+            // HTTP allows a server to ignore the range.
+            (StatusCode::OK, body) => {
+                let Range { start, end } = range.unwrap_or(0..u64::MAX);
+                let within = |offset| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
+                Ok(Some(body.slice(within(start)..within(end))))
+            }
+            (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
+            (StatusCode::NOT_FOUND, body) if error(&body).code == "NoSuchKey" => Ok(None),
+            refusal => Err(self.failed(&format!("GET {name}"), refusal)),
+        }
+    }
+
+    async fn listing(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
+        match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
+            (StatusCode::OK, body) => Listing::parse(&body)
+                .ok_or_else(|| BackupError::Unavailable(format!("{} returned an invalid S3 listing", self.origin))),
+            refusal => Err(self.failed("a list request", refusal)),
+        }
+    }
+
+    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
+        let (prefix, mut names, mut token) = (format!("{}{prefix}", self.prefix), Vec::new(), None::<String>);
+        for _ in 0..LIST_REQUESTS_MAX {
+            let query = token.iter().map(|token| ("continuation-token", token.as_str()));
+            let query: Vec<_> =
+                query.chain([("delimiter", "/"), ("list-type", "2"), ("prefix", prefix.as_str())]).collect();
+            let page = self.listing(&query).await?;
+            let found = page.files.into_iter().map(|entry| entry.key).chain(page.prefixes);
+            names.extend(found.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
+            token = page.next;
+            if page.is_truncated && token.is_none() {
+                break;
+            }
+            if token.is_none() || names.len() > NAMES_MAX {
+                return Ok(names);
+            }
+        }
+        Err(BackupError::Unavailable(format!("the listing of {} has too many pages", self.origin)))
+    }
+
+    /// Deletes by version if the bucket has versioning: a delete marker would free nothing.
+    pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
+        let versioning = self.setting("versioning", "VersioningConfiguration").await?;
+        let has_versions = versioning.is_some_and(|versioning| versioning.contains("<Status>"));
+        let prefix = format!("{}{prefix}", self.prefix);
+        let query = if has_versions {
+            [("prefix", prefix.as_str()), ("versions", "")]
+        } else {
+            [("list-type", "2"), ("prefix", prefix.as_str())]
+        };
+        for _ in 0..LIST_REQUESTS_MAX {
+            let page = self.listing(&query).await?;
+            if page.files.is_empty() && !page.is_truncated {
+                return Ok(());
+            }
+            for Entry { key, version_id, .. } in page.files {
+                let (name, version) = (
+                    key.strip_prefix(&self.prefix).unwrap_or(&key),
+                    has_versions.then_some(("versionId", version_id.as_str())),
+                );
+                match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
+                    (status, _) if status.is_success() => {}
+                    refusal => return Err(self.failed(&format!("DELETE {name}"), refusal)),
+                }
+            }
+        }
+        Err(BackupError::Unavailable(format!("{} still has files under {prefix} after they were deleted", self.origin)))
+    }
+}

@@ -1,0 +1,147 @@
+//! Tests of backups, with a simulated cell and a simulated S3 store on loopback.
+
+mod bucket;
+mod cell;
+mod chains;
+mod damage;
+mod history;
+mod owner;
+mod s3;
+mod workers;
+
+use super::{
+    Archive, BackupError, ChainHandle, SecretsKey,
+    backup::{self, Source},
+    writer::Account,
+};
+use crate::{
+    backups::task::{BackUp, VerifyChain},
+    task::{Run, Task, TaskError},
+};
+use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
+use bulkhead_model::{AccountId, Epoch, FleetId, Timestamp};
+use bulkhead_moves::{Link, Pace, Window};
+use bulkhead_service::{
+    Env,
+    client::Client,
+    http::{self as server, Options},
+};
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use tempfile::TempDir;
+
+const FLEET: FleetId = FleetId(1);
+
+fn account() -> AccountId {
+    AccountId::new(AccountId::FIRST).expect("in range")
+}
+
+async fn serve(env: &Env, routes: axum::Router) -> SocketAddr {
+    let running = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
+    running.await.expect("a free port").address
+}
+
+/// An account in a simulated cell, and the settings of a target in a directory. Wall time stands still until a test advances it.
+struct Setup {
+    env: Env,
+    dir: TempDir,
+    cell: Arc<Mutex<cell::Cell>>,
+    source: Source,
+    target: BackupTarget,
+    /// The progress that tasks have reported, as JSON.
+    reports: Arc<Mutex<Vec<String>>>,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        let (env, dir, cell) = (Env::for_tests(1), TempDir::new().expect("a temporary directory"), Arc::default());
+        let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+        std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
+        let target = BackupTarget {
+            to: path("target"),
+            key_file: path("key"),
+            credentials_file: None,
+            ca_file: None,
+            signing_region: "us-east-1".into(),
+            region: None,
+            compliance: false,
+            every_hours: 24,
+            full_days: 30,
+            keep_days: 30,
+            drill_days: 0,
+            drill_cell: None,
+        };
+        let node = serve(&env, cell::routes(Arc::clone(&cell))).await;
+        let source = Source {
+            link: Link::new("c1".parse().expect("a label"), account(), Client::new(None, None), &[node]),
+            needs_full: false,
+            due: Timestamp(u64::MAX),
+            last_chain: None,
+            progress: Arc::default(),
+        };
+        Self { env, dir, cell, source, target, reports: Arc::default() }
+    }
+
+    /// Runs a task as a worker does.
+    async fn run<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
+        let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
+        let (pace, reports) =
+            (Pace::new(self.env.clock.clone(), u64::MAX, &Window::default()), Arc::clone(&self.reports));
+        let report =
+            Arc::new(move |report: T::Report| reports.lock().push(serde_json::to_string(&report).expect("plain data")));
+        task.run(Run { links: vec![self.source.link.clone()], pace, env: self.env.clone(), report }).await
+    }
+
+    async fn write(&self, archive: &Archive, chain: ChainHandle) -> Result<BackupPoint, BackupError> {
+        let account = Account { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), at: self.env.clock.wall() };
+        let secrets = SecretsKey::Plain(archive.secrets(&chain)?);
+        let report = self.run(BackUp { chain, secrets, account }).await.expect("accepted");
+        self.source.progress.lock().copied_bytes = report.state.bytes;
+        report.result.map(|()| report.state.point.expect("a backup"))
+    }
+
+    async fn prune(&self, archive: &Archive, current: &str) -> Result<(), BackupError> {
+        let verify = |chain| self.run(VerifyChain { chain }).map(|report| report.expect("accepted").result);
+        archive.prune(account(), current, verify).await
+    }
+
+    /// The target as `fleet` has it after setting it now.
+    async fn open_as(&self, fleet: FleetId) -> (Archive, Result<(), BackupError>) {
+        let mut archive = Archive::create(self.target.clone(), &self.env).await.expect("a usable target");
+        let claimed = archive.claim(fleet, self.env.clock.wall(), || Ok(false)).await;
+        (archive, claimed)
+    }
+
+    async fn open(&self) -> Archive {
+        let (archive, claimed) = self.open_as(FLEET).await;
+        claimed.expect("its own target");
+        archive
+    }
+
+    /// Writes an object, and makes a backup a second later.
+    async fn back_up(&self, archive: &Archive, key: &str) -> Result<BackupPoint, BackupError> {
+        self.cell.lock().keys.push(key.into());
+        self.pass(Duration::from_secs(1));
+        backup::back_up(archive, &self.source, &|chain| self.write(archive, chain).boxed()).await
+    }
+
+    fn pass(&self, time: Duration) {
+        self.env.clock.set_wall(self.env.clock.wall().plus(time));
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("target").join(name)
+    }
+}
+
+impl Archive {
+    async fn stored(&self) -> StoredBackups {
+        self.survey(account(), Vec::new()).await.expect("listed").stored
+    }
+}
+
+async fn chain_names(archive: &Archive) -> Vec<String> {
+    let chains: Vec<(String, Timestamp)> = archive.chains(account()).await.expect("listed");
+    chains.into_iter().map(|(name, _)| name).collect()
+}

@@ -1,0 +1,3 @@
+//! The task that replicates versions between buckets.
+
+pub mod task;

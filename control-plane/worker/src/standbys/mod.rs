@@ -1,0 +1,3 @@
+//! The tasks of standbys and failovers.
+
+pub mod task;

@@ -1,0 +1,74 @@
+//! Keeps log filters working that name a module by the path it had in an earlier build.
+
+/// The former and the current path of each module that has moved to another crate.
+const MOVED: [(&str, &str); 8] = [
+    ("bulkhead_control_plane::agent", "bulkhead_agent"),
+    ("bulkhead_control_plane::worker", "bulkhead_worker"),
+    ("bulkhead_control_plane::dispatch::execute", "bulkhead_worker::execute"),
+    ("bulkhead_control_plane::transfers::backups::archive", "bulkhead_worker::backups::archive"),
+    ("bulkhead_control_plane::transfers::backups::task", "bulkhead_worker::backups::task"),
+    ("bulkhead_control_plane::transfers::moves::task", "bulkhead_worker::moves::task"),
+    ("bulkhead_control_plane::transfers::replication::task", "bulkhead_worker::replication::task"),
+    ("bulkhead_control_plane::transfers::standbys::task", "bulkhead_worker::standbys::task"),
+];
+
+/// Repeats each directive that covers a former path for the current path, unless `filter` names the new crate itself.
+pub fn translate(filter: &str) -> String {
+    let mut directives: Vec<_> = filter.split(',').map(split_target).collect();
+    // Of two directives for one target the later one applies, so the more specific one must come last.
+    directives.sort_by_key(|(target, _)| target.len());
+
+    let mut translated = String::new();
+    for (former, current) in MOVED {
+        let new_crate = current.split_once("::").map_or(current, |(name, _)| name);
+        if directives.iter().any(|(target, _)| target.starts_with(new_crate)) {
+            continue;
+        }
+
+        for (target, rest) in &directives {
+            let covers_only_former = former.starts_with(target) && !current.starts_with(target);
+            if let Some(submodule) = target.strip_prefix(former).or(covers_only_former.then_some("")) {
+                translated += &format!("{current}{submodule}{rest},");
+            }
+        }
+    }
+
+    translated + filter
+}
+
+/// Splits `target[span]=level` after the target.
+fn split_target(directive: &str) -> (&str, &str) {
+    directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn a_filter_for_a_former_path_applies_to_the_moved_module() {
+        let quiet_agent = "bulkhead_control_plane::agent=warn,bulkhead_control_plane=debug";
+        let quiet_worker = "bulkhead_control_plane=debug,bulkhead_worker=warn";
+        for (filter, target, logs_debug) in [
+            ("info,bulkhead_control_plane=debug", "bulkhead_worker::jobs", true),
+            ("info,bulkhead_control_plane::transfers=debug", "bulkhead_worker::moves::task", true),
+            ("info,bulkhead_control_plane::transfers=debug", "bulkhead_worker::jobs", false),
+            ("info,bulkhead_control_plane::agent::link=debug", "bulkhead_agent::link", true),
+            ("info,bulkhead_control_plane::agent::link=debug", "bulkhead_agent::runner", false),
+            (quiet_agent, "bulkhead_agent::runner", false),
+            (quiet_worker, "bulkhead_worker::moves::task", false),
+        ] {
+            let targets: Targets = translate(filter).parse().expect("a valid filter");
+            assert_eq!(targets.would_enable(target, &Level::DEBUG), logs_debug, "{filter} for {target}");
+        }
+    }
+
+    #[test]
+    fn other_filters_are_unchanged() {
+        for filter in ["", "info", "warn,bulkhead=debug", "[request{a=1,b=2}]=debug", "bulkhead_router=trace"] {
+            assert_eq!(translate(filter), filter);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Starts the web console's listener and connects it to the router's S3 handler.
+//!
+//! The executable injects the console as a [`ConsoleFactory`], so that the router and the cell do not depend on it.
+
+mod config;
+mod origin;
+
+pub use config::{Area, ConsoleConfig, ProviderConfig};
+pub use origin::Origin;
+
+use crate::{Router, StartError, config::Config, phases};
+use axum::{body::Body, response::Response};
+use bulkhead_model::AccountId;
+use bulkhead_service::{
+    Env,
+    client::{Client, ClientError, Endpoints},
+    config::read_token,
+    http::{Options, RequestBody, Running, serve},
+    tls::{Public, Wire},
+};
+use futures::future::BoxFuture;
+use http::{Method, Request};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+
+/// Creates the handler of the console's listener. Called only if the console is configured.
+pub type ConsoleFactory = fn(&Env, &ConsoleConfig, Backends<'_>) -> anyhow::Result<ConsoleHandler>;
+
+/// Serves a request to the console. The request's extensions describe the client, not a proxy.
+pub type ConsoleHandler = Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// Serves a request as if it had arrived at the S3 port.
+pub type S3Handler = Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// Asks the control plane for an account's URLs, within the given time.
+pub type EndpointLookup =
+    Box<dyn Fn(AccountId, Duration) -> BoxFuture<'static, Result<Vec<String>, ClientError>> + Send + Sync>;
+
+/// The services to which the console passes requests.
+pub struct Backends<'a> {
+    pub s3: S3Handler,
+    pub s3_ports: S3Ports,
+    pub endpoints: EndpointLookup,
+    pub control_plane: &'a [SocketAddr],
+    /// The TLS settings for connections to the control plane.
+    pub wire: &'a Wire,
+}
+
+/// The ports on which the router serves S3 requests.
+#[derive(Debug, Clone, Copy)]
+pub struct S3Ports {
+    /// `None` if the plain port only redirects.
+    pub http: Option<u16>,
+    pub https: Option<u16>,
+}
+
+/// Starts the console if it is configured. It has the same limits and trusted proxies as the S3 listeners.
+pub(crate) async fn start(
+    router: Arc<Router>,
+    config: &Config,
+    create_console: ConsoleFactory,
+    s3_ports: S3Ports,
+    certificates: Option<&Public>,
+    wire: &Wire,
+) -> Result<Option<Running>, StartError> {
+    let Some(settings) = &config.console else { return Ok(None) };
+    let env = router.env.clone();
+    let s3: S3Handler = Arc::new(move |request| {
+        let router = Arc::clone(&router);
+        Box::pin(async move { phases::serve(&router, request).await.map(Body::new) })
+    });
+    let endpoints = endpoint_lookup(config, wire)?;
+    let backends = Backends { s3, s3_ports, endpoints, control_plane: &config.control_plane, wire };
+    let console = create_console(&env, settings, backends).map_err(StartError::Console)?;
+    let proxies = config.trusted_proxies.clone();
+    let handler = tower::service_fn(move |request| {
+        let response = console(proxies.name_client(request));
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    let tls = settings.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server));
+    let address = settings.listen;
+    let running = serve(&env, address, Options { tls, ..config.listener_options("console") }, handler).await;
+    running.map(Some).map_err(|why| StartError::Listen { address, why })
+}
+
+/// Lets the console make this one call to the control plane without giving it the machine token.
+fn endpoint_lookup(config: &Config, wire: &Wire) -> Result<EndpointLookup, StartError> {
+    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), wire.client());
+    let control_plane = Endpoints::new(client, &config.control_plane);
+    Ok(Box::new(move |account, timeout| {
+        let (control_plane, path) = (control_plane.clone(), format!("/v1/accounts/{account}/endpoints"));
+        Box::pin(async move { control_plane.repeatable(Method::GET, &path, None::<&()>, timeout).await })
+    }))
+}
