@@ -37,7 +37,6 @@ pub mod secrets;
 pub mod server;
 pub mod settings;
 pub mod transfers;
-pub mod workers;
 
 pub use bulkhead_s3_client as s3;
 

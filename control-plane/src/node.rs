@@ -37,8 +37,8 @@ use crate::{
         moves::controller::Movers,
         replication,
         standbys::controller::{transfer, workers::Standbys, written_off::RescueWrittenOff},
+        workers::controller::TrackWorkers,
     },
-    workers::controller::TrackWorkers,
 };
 use bulkhead_hosting::bootstrap::{BootstrapError, BootstrapMode};
 use bulkhead_model::api::control_plane::Process;

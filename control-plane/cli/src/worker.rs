@@ -5,7 +5,7 @@ use super::{
     output::{table, time},
     question::Yes,
 };
-use bulkhead_control_plane::workers::endpoints::{self, Worker};
+use bulkhead_control_plane::transfers::workers::endpoints::{self, Worker};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]

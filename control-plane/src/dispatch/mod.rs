@@ -4,7 +4,7 @@
 //!  controller ─► Job ─► supervise ─► connections ◄═ polls, reports ═ worker ─► execute ─► Task
 //! ```
 //!
-//! This module must not know what any task does.
+//! The worker and its tasks are in [`bulkhead_worker`]. This module must not know what any task does.
 
 mod choose;
 pub mod connections;

@@ -6,7 +6,7 @@ use crate::{
     http::access::Tokens,
     routing::publisher::Publisher,
     testing::{self, ADMIN, MACHINE, World},
-    workers::endpoints,
+    transfers::workers::endpoints,
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_moves::{

@@ -88,7 +88,7 @@ impl Machine for DirectoryMachine {
             BackupCommand::TAG => run(version, view, command, backups::apply::run),
             DisasterCommand::TAG => run(version, view, command, disaster),
             AcmeCommand::TAG => run(version, view, command, acme::apply::run),
-            WorkerCommand::TAG => run(version, view, command, crate::workers::apply::run),
+            WorkerCommand::TAG => run(version, view, command, crate::transfers::workers::apply::run),
             _ => run(version, view, command, decide),
         }
     }

@@ -20,8 +20,7 @@ use crate::{
     membership, monitoring, operations, placement, recovery, rewind, rollouts,
     routing::{self, publisher::Publisher},
     settings,
-    transfers::{backups, failovers, moves, standbys},
-    workers,
+    transfers::{backups, failovers, moves, standbys, workers},
 };
 use axum::{Extension, Json, Router, extract::DefaultBodyLimit, middleware};
 use std::sync::Arc;

@@ -5,3 +5,4 @@ pub mod failovers;
 pub mod moves;
 pub mod replication;
 pub mod standbys;
+pub mod workers;

@@ -1,9 +1,10 @@
 //! Keeps log filters working that name a module by the path it had in an earlier build.
 
-/// The former and the current path of each module that has moved to another crate.
-const MOVED: [(&str, &str); 8] = [
+/// The former and the current path of each module that has moved.
+const MOVED: [(&str, &str); 9] = [
     ("bulkhead_control_plane::agent", "bulkhead_agent"),
     ("bulkhead_control_plane::worker", "bulkhead_worker"),
+    ("bulkhead_control_plane::workers", "bulkhead_control_plane::transfers::workers"),
     ("bulkhead_control_plane::dispatch::execute", "bulkhead_worker::execute"),
     ("bulkhead_control_plane::transfers::backups::archive", "bulkhead_worker::backups::archive"),
     ("bulkhead_control_plane::transfers::backups::task", "bulkhead_worker::backups::task"),
@@ -12,7 +13,7 @@ const MOVED: [(&str, &str); 8] = [
     ("bulkhead_control_plane::transfers::standbys::task", "bulkhead_worker::standbys::task"),
 ];
 
-/// Repeats each directive that covers a former path for the current path, unless `filter` names the new crate itself.
+/// Repeats each directive that covers a former path for the current path, unless `filter` already uses the new path.
 pub fn translate(filter: &str) -> String {
     let mut directives: Vec<_> = filter.split(',').map(split_target).collect();
     // Of two directives for one target the later one applies, so the more specific one must come last.
@@ -21,13 +22,15 @@ pub fn translate(filter: &str) -> String {
     let mut translated = String::new();
     for (former, current) in MOVED {
         let new_crate = current.split_once("::").map_or(current, |(name, _)| name);
-        if directives.iter().any(|(target, _)| target.starts_with(new_crate)) {
+        let new_prefix = if former.starts_with(new_crate) { current } else { new_crate };
+        if directives.iter().any(|(target, _)| target.starts_with(new_prefix)) {
             continue;
         }
 
         for (target, rest) in &directives {
             let covers_only_former = former.starts_with(target) && !current.starts_with(target);
-            if let Some(submodule) = target.strip_prefix(former).or(covers_only_former.then_some("")) {
+            let submodule = target.strip_prefix(former).filter(|path| path.is_empty() || path.starts_with("::"));
+            if let Some(submodule) = submodule.or(covers_only_former.then_some("")) {
                 translated += &format!("{current}{submodule}{rest},");
             }
         }
@@ -57,6 +60,8 @@ mod tests {
             ("info,bulkhead_control_plane::transfers=debug", "bulkhead_worker::jobs", false),
             ("info,bulkhead_control_plane::agent::link=debug", "bulkhead_agent::link", true),
             ("info,bulkhead_control_plane::agent::link=debug", "bulkhead_agent::runner", false),
+            ("info,bulkhead_control_plane::workers=debug", "bulkhead_control_plane::transfers::workers::api", true),
+            ("info,bulkhead_control_plane::workers=debug", "bulkhead_worker::jobs", false),
             (quiet_agent, "bulkhead_agent::runner", false),
             (quiet_worker, "bulkhead_worker::moves::task", false),
         ] {

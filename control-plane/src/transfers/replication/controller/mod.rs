@@ -1,4 +1,5 @@
-//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued versions. Runs only on the leader.
+//! Runs one [replication job](bulkhead_worker::replication::task) for each account that has rules or queued
+//! versions. Runs only on the leader.
 //!
 //! Invariant: a job's destinations are read after the source cell has revoked the tickets of all earlier jobs.
 
