@@ -3,9 +3,8 @@
 //! Operations during ramp-up do not count. Latency is that of one client's request; a closed loop hides queueing that an open loop would
 //! show.
 
-use crate::{client::Outcome, clock, limits::LATENCY_MAX_MICROS, workload::content::Mismatch};
+use crate::{client::Outcome, clock, latency::Latencies, workload::content::Mismatch};
 use futures::future::BoxFuture;
-use hdrhistogram::Histogram;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -53,16 +52,14 @@ pub struct Sample {
     pub operations: u64,
     pub bytes: u64,
     pub seconds: f64,
-    /// Microseconds.
-    pub latency: Histogram<u64>,
+    pub latency: Latencies,
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Sample {
     /// A sample without operations.
     pub fn empty() -> Self {
-        let latency = Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, 3).expect("the bounds are constants that fit");
-        Self { operations: 0, bytes: 0, seconds: 0.0, latency, errors: BTreeMap::new() }
+        Self { operations: 0, bytes: 0, seconds: 0.0, latency: Latencies::default(), errors: BTreeMap::new() }
     }
 
     /// Successful operations per second.
@@ -77,7 +74,7 @@ impl Sample {
             None => {
                 self.operations += 1;
                 self.bytes += done.bytes;
-                self.latency.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
+                self.latency.record(latency);
             }
         }
     }
@@ -86,7 +83,7 @@ impl Sample {
     pub fn add(&mut self, other: &Self) {
         self.operations += other.operations;
         self.bytes += other.bytes;
-        self.latency.add(&other.latency).expect("both histograms have the same bounds");
+        self.latency.add(&other.latency);
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
         }
@@ -167,7 +164,7 @@ mod tests {
         assert!((5..=21).contains(&sample.operations), "{} operations", sample.operations);
         assert_eq!(sample.bytes, sample.operations * 4);
         assert!(sample.errors["503 SlowDown"] > 0);
-        assert!(sample.latency.min() >= 10_000, "{} µs", sample.latency.min());
+        assert!(sample.latency.quantile_ms(0.0) >= 10.0, "{} ms", sample.latency.quantile_ms(0.0));
         assert_eq!(calls, 2);
     }
 }

@@ -16,6 +16,7 @@ pub mod compare;
 pub mod driver;
 pub mod fleet;
 pub mod html;
+pub mod latency;
 pub mod limits;
 pub mod load;
 pub mod machine;

@@ -44,7 +44,6 @@ impl Point {
         sample: &Sample,
         cost: Cost,
     ) -> Self {
-        let millis = |micros: u64| micros as f64 / 1000.0;
         Self {
             operation,
             through,
@@ -53,9 +52,9 @@ impl Point {
             operations: sample.operations,
             per_second: sample.per_second(),
             mib_per_second: sample.bytes as f64 / sample.seconds / f64::from(1 << 20),
-            p50_ms: millis(sample.latency.value_at_quantile(0.5)),
-            p99_ms: millis(sample.latency.value_at_quantile(0.99)),
-            max_ms: millis(sample.latency.max()),
+            p50_ms: sample.latency.quantile_ms(0.5),
+            p99_ms: sample.latency.quantile_ms(0.99),
+            max_ms: sample.latency.max_ms(),
             errors: sample.errors.clone(),
             cost,
         }

@@ -75,7 +75,7 @@ fn record(blueprint: &Blueprint, reads: &Sample, trace: &mut PhaseTrace) {
     let declared = (capacity.bytes_per_second as f64 * share) as u64;
     let rate = (reads.bytes as f64 / reads.seconds) as u64;
     trace.record("coded_read_bytes_per_second", rate, Threshold::AtLeast(declared));
-    trace.figures.insert("coded_get_p99_us".into(), reads.latency.value_at_quantile(0.99));
+    trace.figures.insert("coded_get_p99_us".into(), reads.latency.quantile_micros(0.99));
     let failed = reads.errors.iter().filter(|(error, _)| error.as_str() != SLOW_DOWN).map(|(_, count)| count).sum();
     trace.record("coded_reads_failed", failed, Threshold::AtMost(0));
     trace.notes.push(format!("read coded data at {}/s with an AZ down", text::bytes(rate)));

@@ -110,12 +110,11 @@ pub fn window(case: Case, side: &Side, windows: Windows) -> LocalBoxFuture<'_, a
             meter.measure(clients, windows.lasts).await
         };
         let counted = if case.unit() == "requests" { sample.operations } else { sample.bytes };
-        let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1_000.0;
         Ok(Window {
             per_second: counted as f64 / sample.seconds.max(f64::MIN_POSITIVE),
             operations: sample.operations,
-            p50_ms: millis(0.5),
-            p99_ms: millis(0.99),
+            p50_ms: sample.latency.quantile_ms(0.5),
+            p99_ms: sample.latency.quantile_ms(0.99),
             errors: sample.errors,
             cost,
         })

@@ -252,7 +252,6 @@ impl Engine {
             .collect();
         let without_key: u64 =
             results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.without_key).sum();
-        let late = |micros: u64| micros as f64 / 1_000.0;
         let offered: u64 = found.offered.iter().flatten().sum();
         Report {
             workload: self.workload.name.clone(),
@@ -262,8 +261,8 @@ impl Engine {
             seconds: seconds(recorders, &(..)),
             client: ClientFigures {
                 cpu_share,
-                late_p99_ms: late(found.late.value_at_quantile(0.99)),
-                late_max_ms: late(found.late.max()),
+                late_p99_ms: found.late.quantile_ms(0.99),
+                late_max_ms: found.late.max_ms(),
                 waited: found.waited as f64 / offered.max(1) as f64,
                 without_key: without_key as f64 / offered.max(1) as f64,
             },
@@ -306,8 +305,8 @@ fn seconds(recorders: &[Arc<Recorder>], which: &impl RangeBounds<u32>) -> Vec<Se
     recorders.iter().for_each(|recorder| recorder.seconds(which, &mut rows, &mut merged));
     for (second, latency) in merged {
         if let Some(row) = rows.get_mut(&second) {
-            row.p50_ms = latency.value_at_quantile(0.5) as f64 / 1_000.0;
-            row.p99_ms = latency.value_at_quantile(0.99) as f64 / 1_000.0;
+            row.p50_ms = latency.quantile_ms(0.5);
+            row.p99_ms = latency.quantile_ms(0.99);
         }
     }
     rows.into_values().collect()

@@ -5,8 +5,7 @@ use super::{
     results::{GroupResult, KindResult, Quantiles, SecondResult},
     workload::Kind,
 };
-use crate::limits::{LATENCY_MAX_MICROS, VIOLATIONS_MAX};
-use hdrhistogram::Histogram;
+use crate::{latency::Latencies, limits::VIOLATIONS_MAX};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::RangeBounds, time::Duration};
 
@@ -51,7 +50,7 @@ impl When {
 
 struct Tally {
     bytes: u64,
-    latency: Histogram<u64>,
+    latency: Latencies,
     shed: u64,
     unsent: u64,
     without_key: u64,
@@ -63,7 +62,7 @@ struct Second {
     bytes: u64,
     shed: u64,
     failed: u64,
-    latency: Histogram<u64>,
+    latency: Latencies,
 }
 
 #[derive(Default)]
@@ -81,14 +80,6 @@ pub struct Recorder {
     wrong: Mutex<Vec<String>>,
 }
 
-fn histogram(digits: u8) -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, digits).expect("the bounds are constants that fit")
-}
-
-fn note(latency: &mut Histogram<u64>, took: Duration) {
-    latency.saturating_record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1));
-}
-
 impl Recorder {
     /// Counts one request, which `took` this long from when it was due.
     pub fn record(&self, when: When, kind: Kind, end: End, took: Duration) {
@@ -96,7 +87,7 @@ impl Recorder {
         let Counts { kinds, seconds, answered } = &mut *counts;
         let tally = kinds.entry((when.phase, kind)).or_insert_with(|| Tally {
             bytes: 0,
-            latency: histogram(3),
+            latency: Latencies::default(),
             shed: 0,
             unsent: 0,
             without_key: 0,
@@ -107,14 +98,14 @@ impl Recorder {
             bytes: 0,
             shed: 0,
             failed: 0,
-            latency: histogram(2),
+            latency: Latencies::coarse(),
         });
         match end {
             End::Done { bytes } => {
                 tally.bytes += bytes;
                 second.bytes += bytes;
-                note(&mut tally.latency, took);
-                note(&mut second.latency, took);
+                tally.latency.record(took);
+                second.latency.record(took);
                 *answered.entry(when.second_after(took)).or_default() += 1;
             }
             End::Shed => {
@@ -150,10 +141,10 @@ impl Recorder {
     /// The results of a phase that `lasted` this long.
     pub fn phase(&self, phase: usize, lasted: Duration, offered: u64) -> GroupResult {
         let counts = self.counts.lock();
-        let mut all = histogram(3);
+        let mut all = Latencies::default();
         let mut kinds = BTreeMap::new();
         for ((_, kind), tally) in counts.kinds.iter().filter(|((of, _), _)| *of == phase) {
-            all.add(&tally.latency).expect("both histograms have the same bounds");
+            all.add(&tally.latency);
             kinds.insert(*kind, result(tally, &tally.latency, lasted));
         }
         let sum = |of: fn(&KindResult) -> u64| kinds.values().map(of).sum::<u64>();
@@ -179,7 +170,7 @@ impl Recorder {
         &self,
         which: &impl RangeBounds<u32>,
         into: &mut BTreeMap<u32, SecondResult>,
-        merged: &mut BTreeMap<u32, Histogram<u64>>,
+        merged: &mut BTreeMap<u32, Latencies>,
     ) {
         let bounds = (which.start_bound().cloned(), which.end_bound().cloned());
         let counts = self.counts.lock();
@@ -189,21 +180,21 @@ impl Recorder {
                 phase: second.phase,
                 ..Default::default()
             });
-            row.done += second.latency.len();
+            row.done += second.latency.count();
             row.answered += counts.answered.get(at).copied().unwrap_or_default();
             row.bytes += second.bytes;
             row.shed += second.shed;
             row.failed += second.failed;
-            let all = merged.entry(*at).or_insert_with(|| histogram(2));
-            all.add(&second.latency).expect("both histograms have the same bounds");
+            let all = merged.entry(*at).or_insert_with(Latencies::coarse);
+            all.add(&second.latency);
         }
     }
 }
 
-fn result(tally: &Tally, latency: &Histogram<u64>, lasted: Duration) -> KindResult {
+fn result(tally: &Tally, latency: &Latencies, lasted: Duration) -> KindResult {
     KindResult {
-        done: latency.len(),
-        per_second: latency.len() as f64 / lasted.as_secs_f64().max(f64::MIN_POSITIVE),
+        done: latency.count(),
+        per_second: latency.count() as f64 / lasted.as_secs_f64().max(f64::MIN_POSITIVE),
         bytes: tally.bytes,
         shed: tally.shed,
         unsent: tally.unsent,
@@ -247,7 +238,7 @@ mod tests {
         assert!(seconds.is_empty());
         recorder.seconds(&(..), &mut seconds, &mut merged);
         assert_eq!((seconds[&3].done, seconds[&3].shed, seconds[&3].failed), (2, 1, 3));
-        assert_eq!(merged[&3].len(), 2);
+        assert_eq!(merged[&3].count(), 2);
         assert_eq!(seconds[&3].answered, 1, "the other answer came in the next second, in which nothing was due");
     }
 }

@@ -1,7 +1,7 @@
 //! The results of a run, as JSON and as text.
 
 use super::workload::Kind;
-use hdrhistogram::Histogram;
+use crate::latency::Latencies;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -111,19 +111,19 @@ const CPU_SHARE_MAX: f64 = 0.85;
 const WITHOUT_KEY_MAX: f64 = 0.01;
 
 impl Quantiles {
-    pub fn of(latency: &Histogram<u64>) -> Self {
-        if latency.is_empty() {
+    pub fn of(latency: &Latencies) -> Self {
+        if latency.count() == 0 {
             return Self::default();
         }
-        let at = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1_000.0;
+        let at = |quantile: f64| latency.quantile_ms(quantile);
         Self {
             p50_ms: at(0.5),
             p90_ms: at(0.9),
             p99_ms: at(0.99),
             p999_ms: at(0.999),
             p9999_ms: at(0.9999),
-            max_ms: latency.max() as f64 / 1_000.0,
-            mean_ms: latency.mean() / 1_000.0,
+            max_ms: latency.max_ms(),
+            mean_ms: latency.mean_ms(),
         }
     }
 }

@@ -6,9 +6,8 @@ use super::{
     recorder::When,
     workload::{Group, Kind},
 };
-use crate::limits::{CLOCKWORK_SLEEP_MAX, LATENCY_MAX_MICROS, QUEUE_MAX};
-use crate::{clock, machine};
-use hdrhistogram::Histogram;
+use crate::limits::{CLOCKWORK_SLEEP_MAX, QUEUE_MAX};
+use crate::{clock, latency::Latencies, machine};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{
@@ -80,8 +79,8 @@ impl Queue {
 /// How well the clock thread kept to its times, and what it offered.
 #[derive(Debug)]
 pub struct Lateness {
-    /// The time from when a request was due until it was put into its queue, in microseconds.
-    pub late: Histogram<u64>,
+    /// The time from when a request was due until it was put into its queue.
+    pub late: Latencies,
     /// Requests that found no connection idle.
     pub waited: u64,
     /// Requests due, by phase and group.
@@ -129,7 +128,7 @@ impl<'a> Scheduler<'a> {
         // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
         let _first = machine::First::now();
         let mut found = Lateness {
-            late: Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, 2).expect("the bounds are constants that fit"),
+            late: Latencies::coarse(),
             waited: 0,
             offered: vec![vec![0; self.groups.len()]; self.phases.len()],
             overflowed: Vec::new(),
@@ -165,7 +164,7 @@ impl<'a> Scheduler<'a> {
         found.offered[phase][source.group] += 1;
         found.waited += u64::from(source.queue.idle.load(Ordering::Relaxed) == 0);
         let late = clock::now().saturating_duration_since(at);
-        found.late.saturating_record(u64::try_from(late.as_micros()).unwrap_or(u64::MAX).max(1));
+        found.late.record(late);
         if !source.queue.push(due) {
             found.overflowed.push((when, source.group, due.kind));
         }
@@ -267,6 +266,6 @@ mod tests {
         let found = thread.join().expect("it does not panic");
         assert_eq!(found.offered, [[taken]]);
         assert!((50..200).contains(&taken), "{taken}");
-        assert_eq!(found.late.len(), taken);
+        assert_eq!(found.late.count(), taken);
     }
 }

@@ -140,13 +140,12 @@ async fn measure(
     let cpu = cost.server_cpu_ms_per_operation;
     let nodes = processes.iter().filter(|row| row.role == Role::Cell);
     let resident = nodes.filter_map(|row| machine::resident_bytes(row.pid?)).max();
-    let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1000.0;
     println!(
         "  {:<4} {:>7.0}/s   p50 {:>6.1} ms   p99 {:>6.1} ms   CPU time {:>5} ms   largest node {:>4} MiB",
         format!("{operation:?}").to_uppercase(),
         sample.per_second(),
-        millis(0.5),
-        millis(0.99),
+        sample.latency.quantile_ms(0.5),
+        sample.latency.quantile_ms(0.99),
         cpu.map_or("-".to_owned(), |ms| format!("{ms:.2}")),
         resident.map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
     );

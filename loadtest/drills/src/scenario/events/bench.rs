@@ -216,8 +216,7 @@ impl Bench<'_> {
             sample.record(Done { bytes: 0, error: None }, received.saturating_duration_since(acknowledged));
             retry("deleting messages", async || consumer.delete_messages(&self.queue, &messages).await).await?;
         }
-        let [p50, p99, max] =
-            [0.5, 0.99, 1.0].map(|quantile| sample.latency.value_at_quantile(quantile) as f64 / 1000.0);
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| sample.latency.quantile_ms(quantile));
         println!(
             "Latency of {} events {condition}: p50 {p50:.1} ms, p99 {p99:.1} ms, max {max:.1} ms",
             sample.operations

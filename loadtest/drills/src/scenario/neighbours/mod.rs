@@ -271,7 +271,6 @@ fn median(sorted: &[f64]) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     fn seen(milliseconds: u64) -> Seen {
         let mut seen = Seen::new();
@@ -280,8 +279,7 @@ mod tests {
     }
 
     fn round(alone: u64, beside: u64) -> Round {
-        let latency = hdrhistogram::Histogram::new(3).expect("three digits are possible");
-        let noise = Sample { operations: 1, bytes: 0, seconds: 1.0, latency, errors: BTreeMap::new() };
+        let noise = Sample { operations: 1, seconds: 1.0, ..Sample::empty() };
         Round { alone: seen(alone), beside: seen(beside), noise }
     }
 

@@ -5,9 +5,8 @@ use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{Outcome, Session},
     clock,
-    limits::LATENCY_MAX_MICROS,
+    latency::Latencies,
 };
-use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -16,11 +15,11 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// Results of the quiet accounts. Latencies are in microseconds, from when a request was due.
+/// Results of the quiet accounts. Latencies count from when a request was due.
 #[derive(Clone)]
 pub struct Seen {
-    reads: Histogram<u64>,
-    writes: Histogram<u64>,
+    reads: Latencies,
+    writes: Latencies,
     pub refused: u64,
     pub errors: BTreeMap<String, u64>,
 }
@@ -51,13 +50,12 @@ impl One {
 
 impl Seen {
     pub fn new() -> Self {
-        let empty = || Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, 3).expect("the bounds are constants that fit");
-        Self { reads: empty(), writes: empty(), refused: 0, errors: BTreeMap::new() }
+        Self { reads: Latencies::default(), writes: Latencies::default(), refused: 0, errors: BTreeMap::new() }
     }
 
     pub fn add(&mut self, other: &Self) {
-        self.reads.add(&other.reads).expect("both histograms have the same bounds");
-        self.writes.add(&other.writes).expect("both histograms have the same bounds");
+        self.reads.add(&other.reads);
+        self.writes.add(&other.writes);
         self.refused += other.refused;
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
@@ -81,12 +79,10 @@ impl Seen {
     }
 
     pub fn record(&mut self, ask: Ask, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         match ask {
-            Ask::Read => &mut self.reads,
-            Ask::Write => &mut self.writes,
+            Ask::Read => self.reads.record(took),
+            Ask::Write => self.writes.record(took),
         }
-        .saturating_record(micros);
     }
 
     /// A latency quantile of one kind of request, in milliseconds.
@@ -95,19 +91,19 @@ impl Seen {
             Ask::Read => &self.reads,
             Ask::Write => &self.writes,
         };
-        latency.value_at_quantile(quantile) as f64 / 1_000.0
+        latency.quantile_ms(quantile)
     }
 
     /// A latency quantile of all requests, in milliseconds.
     pub fn milliseconds(&self, quantile: f64) -> f64 {
         let mut all = self.reads.clone();
-        all.add(&self.writes).expect("both histograms have the same bounds");
-        all.value_at_quantile(quantile) as f64 / 1_000.0
+        all.add(&self.writes);
+        all.quantile_ms(quantile)
     }
 
     /// Number of requests.
     pub fn count(&self) -> u64 {
-        self.reads.len() + self.writes.len()
+        self.reads.count() + self.writes.count()
     }
 }
 

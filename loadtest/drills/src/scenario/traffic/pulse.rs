@@ -1,7 +1,6 @@
 //! Latencies of the clients' operations by phase. Reading the figures starts the next phase.
 
-use bulkhead_loadtest::limits::LATENCY_MAX_MICROS;
-use hdrhistogram::Histogram;
+use bulkhead_loadtest::latency::Latencies;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -26,8 +25,8 @@ pub struct Pulse {
 /// Figures of one phase.
 #[derive(Debug, Default)]
 pub struct Phase {
-    /// Latencies of successful operations, in microseconds.
-    took: BTreeMap<Kind, Histogram<u64>>,
+    /// Latencies of successful operations.
+    took: BTreeMap<Kind, Latencies>,
     failed: u64,
 }
 
@@ -55,9 +54,7 @@ impl fmt::Display for Kind {
 impl Pulse {
     /// Records a successful operation.
     pub fn beat(&self, kind: Kind, took: Duration) {
-        let mut phase = self.phase.lock();
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
-        phase.took.entry(kind).or_insert_with(histogram).saturating_record(micros);
+        self.phase.lock().took.entry(kind).or_default().record(took);
     }
 
     /// Records a failed operation.
@@ -71,24 +68,19 @@ impl Pulse {
     }
 }
 
-fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_MAX_MICROS, 3).expect("the bounds are constants that fit")
-}
-
 impl Phase {
     /// The figures as text, one line for each kind.
     pub fn lines(&self, name: &str) -> String {
-        let millis = |micros: u64| micros as f64 / 1000.0;
         let mut lines: Vec<String> = self
             .took
             .iter()
             .map(|(kind, took)| {
                 format!(
                     "  {name:<7} {kind}: {:>6} done, p50 {:>8.1} ms, p99 {:>8.1} ms, max {:>8.1} ms",
-                    took.len(),
-                    millis(took.value_at_quantile(0.5)),
-                    millis(took.value_at_quantile(0.99)),
-                    millis(took.max())
+                    took.count(),
+                    took.quantile_ms(0.5),
+                    took.quantile_ms(0.99),
+                    took.max_ms()
                 )
             })
             .collect();
