@@ -1,4 +1,4 @@
-//! The closed loop: each worker sends its next request after the last answer, for a fixed time.
+//! The closed loop: each worker sends its next request after the last answer.
 //!
 //! Operations during ramp-up do not count. Latency is that of one client's request; a closed loop hides queueing that an open loop would
 //! show.
@@ -19,7 +19,7 @@ pub struct Pace {
 }
 
 /// The result of one operation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Done {
     /// Transferred bytes of object data.
     pub bytes: u64,
@@ -40,10 +40,24 @@ impl From<Outcome<Result<u64, Mismatch>>> for Done {
     }
 }
 
-/// A client that performs one operation after the other.
-pub trait Worker: Send + 'static {
+/// A client that performs one operation after the other. Each operation has a result of type `R`.
+pub trait Worker<R = Done>: Send + 'static {
     /// Does the next operation.
-    fn step(&mut self) -> impl Future<Output = Done> + Send;
+    fn step(&mut self) -> impl Future<Output = R> + Send;
+}
+
+/// The result of an operation, and when the operation ran.
+#[derive(Debug, Clone)]
+pub struct Timed<R = Done> {
+    pub started_at: Instant,
+    pub ended_at: Instant,
+    pub result: R,
+}
+
+impl<R> Timed<R> {
+    pub fn latency(&self) -> Duration {
+        self.ended_at - self.started_at
+    }
 }
 
 /// Results of the measuring window.
@@ -125,17 +139,38 @@ fn spawn(tasks: &mut JoinSet<Sample>, worker: BoxFuture<'static, Sample>) {
     tasks.spawn(worker);
 }
 
-async fn run<W: Worker>(mut worker: W, begin: Instant, end: Instant) -> Sample {
+async fn run<W: Worker>(worker: W, begin: Instant, end: Instant) -> Sample {
     let mut sample = Sample::empty();
-    loop {
-        let start = clock::now();
-        if start >= end {
-            return sample;
+    let record = |operation: Timed| {
+        if (begin..end).contains(&operation.ended_at) {
+            let latency = operation.latency();
+            sample.record(operation.result, latency);
         }
-        let done = worker.step().await;
-        let now = clock::now();
-        if now >= begin && now < end {
-            sample.record(done, now - start);
+    };
+    run_worker(worker, None, |now| now >= end, record).await;
+    sample
+}
+
+/// Runs one operation after the other until `is_finished` returns true for the current time, and records each.
+///
+/// With an `interval`, operations start at least that far apart. The wait is not part of their latency.
+pub async fn run_worker<R>(
+    mut worker: impl Worker<R>,
+    interval: Option<Duration>,
+    is_finished: impl Fn(Instant) -> bool,
+    mut record: impl FnMut(Timed<R>),
+) {
+    loop {
+        let started_at = clock::now();
+        if is_finished(started_at) {
+            return;
+        }
+
+        let result = worker.step().await;
+        record(Timed { started_at, ended_at: clock::now(), result });
+
+        if let Some(interval) = interval {
+            tokio::time::sleep_until((started_at + interval).into()).await;
         }
     }
 }
@@ -166,5 +201,27 @@ mod tests {
         assert!(sample.errors["503 SlowDown"] > 0);
         assert!(sample.latency.quantile_ms(0.0) >= 10.0, "{} ms", sample.latency.quantile_ms(0.0));
         assert_eq!(calls, 2);
+    }
+
+    struct Counter(u64);
+
+    impl Worker<u64> for Counter {
+        async fn step(&mut self) -> u64 {
+            self.0 += 1;
+            self.0
+        }
+    }
+
+    #[tokio::test]
+    async fn paced_worker_records_every_operation_and_keeps_its_interval() {
+        let interval = Duration::from_millis(2);
+        let operations = std::cell::RefCell::new(Vec::new());
+        let is_finished = |_| operations.borrow().len() == 3;
+
+        run_worker(Counter(0), Some(interval), is_finished, |operation| operations.borrow_mut().push(operation)).await;
+
+        let operations = operations.into_inner();
+        assert_eq!(operations.iter().map(|operation| operation.result).collect::<Vec<_>>(), [1, 2, 3]);
+        assert!(operations.windows(2).all(|pair| pair[1].started_at >= pair[0].started_at + interval));
     }
 }

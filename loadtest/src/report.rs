@@ -1,8 +1,8 @@
 //! Results as a table and as JSON.
 
-use crate::driver::Sample;
+use crate::driver::{Done, Sample};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// One row of a benchmark.
 #[derive(Debug, Clone, Serialize)]
@@ -101,6 +101,68 @@ impl Point {
     }
 }
 
+/// Exact statistics of individually recorded requests. Bytes and latencies are those of the successful requests.
+#[derive(Debug, Clone, Default)]
+pub struct Summary {
+    /// All requests, including the failed ones.
+    pub requests: usize,
+    pub errors: BTreeMap<String, usize>,
+    pub bytes: u64,
+    pub mean: Duration,
+    pub p50: Duration,
+    pub p99: Duration,
+    pub max: Duration,
+}
+
+impl Summary {
+    /// Summarises requests from their results and latencies.
+    pub fn new<'a>(requests: impl IntoIterator<Item = (&'a Done, Duration)>) -> Self {
+        let mut summary = Self::default();
+        let mut latencies = Vec::new();
+        for (result, latency) in requests {
+            summary.requests += 1;
+            if let Some(error) = &result.error {
+                *summary.errors.entry(error.clone()).or_default() += 1;
+            } else {
+                summary.bytes += result.bytes;
+                latencies.push(latency);
+            }
+        }
+
+        latencies.sort_unstable();
+        if let Some(&max) = latencies.last() {
+            summary.mean = latencies.iter().sum::<Duration>().div_f64(latencies.len() as f64);
+            summary.p50 = latencies[latencies.len() / 2];
+            summary.p99 = latencies[latencies.len() * 99 / 100];
+            summary.max = max;
+        }
+        summary
+    }
+
+    /// Number of failed requests.
+    pub fn failed(&self) -> usize {
+        self.errors.values().sum()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [p50, p99, max] = [self.p50, self.p99, self.max].map(milliseconds);
+        write!(
+            f,
+            "{:6} requests, {:4} errors, p50 {p50:7.1} ms, p99 {p99:7.1} ms, max {max:8.1} ms",
+            self.requests,
+            self.failed()
+        )?;
+        self.errors.iter().try_for_each(|(error, count)| write!(f, "; {count} x {error}"))
+    }
+}
+
+/// A duration in milliseconds, with fractions.
+pub fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1000.0
+}
+
 /// A size with its unit, such as `4KiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [(u32, &str); 3] = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
@@ -131,6 +193,23 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_counts_failed_requests_but_not_their_latency() {
+        let success = Done { bytes: 10, error: None };
+        let failure = Done { bytes: 10, error: Some("500 InternalError".to_owned()) };
+        let successes = (1..=100).rev().map(|millis| (&success, Duration::from_millis(millis)));
+
+        let summary = Summary::new(successes.chain([(&failure, Duration::from_secs(5))]));
+
+        assert_eq!(summary.bytes, 1_000);
+        assert_eq!(format!("{:.2}", milliseconds(summary.mean)), "50.50");
+        assert_eq!(
+            summary.to_string(),
+            "   101 requests,    1 errors, p50    51.0 ms, p99   100.0 ms, max    100.0 ms; 1 x 500 InternalError"
+        );
+        assert_eq!(Summary::new([(&failure, Duration::from_secs(5))]).max, Duration::ZERO);
+    }
 
     #[test]
     fn sizes_are_written_and_read_alike() {

@@ -3,13 +3,14 @@
 //!
 //! A paused process keeps its connections, so only its silence shows that it is gone. A slowed process runs for a part of the time.
 
-use super::pulse::{Figures, Pulse};
+use super::pulse::Pulse;
 use crate::{faults::Victim, settings::Service};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
     fleet::{Cluster, Role},
     limits::VERIFY_TIMEOUT,
+    report::Summary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -114,7 +115,7 @@ async fn choose(cluster: &Cluster, cell: &CellId, leads: bool) -> anyhow::Result
 }
 
 /// Waits for `time`, printing the figures of each second. Returns those of the whole phase.
-async fn phase(pulse: &Pulse, name: &str, time: Duration) -> Figures {
+async fn phase(pulse: &Pulse, name: &str, time: Duration) -> Summary {
     let begun = clock::now();
     let mut second = begun;
     while second < begun + time {
@@ -147,7 +148,7 @@ async fn limp(node: &Victim, stopped: Duration) -> anyhow::Result<()> {
 }
 
 /// A complaint if p99 took too long to return to normal.
-fn late(pulse: &Pulse, begun: Instant, seconds: u64, before: &Figures) -> Option<String> {
+fn late(pulse: &Pulse, begun: Instant, seconds: u64, before: &Summary) -> Option<String> {
     let usual = (before.p99 * 3).max(Duration::from_millis(50));
     let slow = (0..seconds).rev().find(|second| {
         let from = begun + Duration::from_secs(*second);

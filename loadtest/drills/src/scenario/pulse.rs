@@ -4,13 +4,12 @@ use super::objects::put;
 use crate::limits::BEATS_MAX;
 use bulkhead_loadtest::{
     client::{Outcome, PayloadHash, Session, Target},
-    clock,
+    driver::{Done, Timed, WRONG_BYTES, Worker, run_worker},
+    report::Summary,
     workload::Content,
 };
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
-    fmt,
     ops::Range,
     sync::{
         Arc,
@@ -35,64 +34,15 @@ pub struct Pulse {
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    beats: Mutex<Vec<Beat>>,
+    beats: Mutex<Vec<Timed>>,
 }
 
 impl Shared {
-    fn note(&self, beat: Beat) {
+    fn note(&self, beat: Timed) {
         let mut beats = self.beats.lock();
         if beats.len() < BEATS_MAX {
             beats.push(beat);
         }
-    }
-}
-
-/// The result of one request.
-#[derive(Debug, Clone)]
-struct Beat {
-    ended: Instant,
-    took: Duration,
-    error: Option<String>,
-}
-
-/// Results of the requests that ended in some span of time.
-#[derive(Debug, Clone, Default)]
-pub struct Figures {
-    pub requests: usize,
-    pub errors: BTreeMap<String, usize>,
-    pub p50: Duration,
-    pub p99: Duration,
-    pub max: Duration,
-}
-
-impl Figures {
-    fn of(beats: &[Beat]) -> Self {
-        let mut errors = BTreeMap::new();
-        beats.iter().filter_map(|beat| beat.error.clone()).for_each(|error| *errors.entry(error).or_default() += 1);
-        let mut took: Vec<Duration> = beats.iter().filter(|beat| beat.error.is_none()).map(|beat| beat.took).collect();
-        took.sort_unstable();
-        let at = |percent: usize| took.get((took.len() * percent / 100).min(took.len().saturating_sub(1)));
-        let [p50, p99, max] = [50, 99, 100].map(|percent| at(percent).copied().unwrap_or_default());
-        Self { requests: beats.len(), errors, p50, p99, max }
-    }
-
-    /// Number of failed requests.
-    pub fn failed(&self) -> usize {
-        self.errors.values().sum()
-    }
-}
-
-impl fmt::Display for Figures {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = |duration: Duration| duration.as_secs_f64() * 1000.0;
-        let (p50, p99, max) = (millis(self.p50), millis(self.p99), millis(self.max));
-        write!(
-            f,
-            "{:6} requests, {:4} errors, p50 {p50:7.1} ms, p99 {p99:7.1} ms, max {max:8.1} ms",
-            self.requests,
-            self.failed()
-        )?;
-        self.errors.iter().try_for_each(|(error, count)| write!(f, "; {count} x {error}"))
     }
 }
 
@@ -103,7 +53,12 @@ impl Pulse {
         let mut tasks = JoinSet::new();
         for number in 0..clients {
             let session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(TIMEOUT);
-            tasks.spawn(beat(session, bucket.to_owned(), number, every, shared.clone()));
+            let client = Client { session, bucket: bucket.to_owned(), number, turn: 0 };
+            let shared = shared.clone();
+            tasks.spawn(async move {
+                let is_stopped = |_| shared.stop.load(Ordering::Relaxed);
+                run_worker(client, Some(every), is_stopped, |request| shared.note(request)).await;
+            });
         }
         Self { clients, shared, tasks }
     }
@@ -114,17 +69,17 @@ impl Pulse {
     }
 
     /// Results of the requests that ended between two moments.
-    pub fn between(&self, from: Instant, to: Instant) -> Figures {
+    pub fn between(&self, from: Instant, to: Instant) -> Summary {
         self.within(std::slice::from_ref(&(from..to)))
     }
 
     /// Results of the requests that ended in any of these spans.
-    pub fn within(&self, spans: &[Range<Instant>]) -> Figures {
+    pub fn within(&self, spans: &[Range<Instant>]) -> Summary {
         let beats = self.shared.beats.lock();
-        let is_within = |beat: &&Beat| spans.iter().any(|span| span.contains(&beat.ended));
-        let within: Vec<Beat> = beats.iter().filter(is_within).cloned().collect();
+        let is_within = |beat: &&Timed| spans.iter().any(|span| span.contains(&beat.ended_at));
+        let within: Vec<Timed> = beats.iter().filter(is_within).cloned().collect();
         drop(beats);
-        Figures::of(&within)
+        Summary::new(within.iter().map(|request| (&request.result, request.latency())))
     }
 
     /// Stops the clients.
@@ -140,28 +95,33 @@ impl Pulse {
     }
 }
 
-async fn beat(mut session: Session, bucket: String, number: u64, every: Duration, shared: Arc<Shared>) {
-    let mut turn = 0_u64;
-    while !shared.stop.load(Ordering::Relaxed) {
-        let begun = clock::now();
-        let key = format!("pulse/{number}/{}", turn / 2 % KEYS);
-        let error = if turn.is_multiple_of(2) {
-            put(&mut session, &bucket, &key, OBJECT_BYTES).await.failure()
+/// A client that alternately writes an object and reads it back.
+struct Client {
+    session: Session,
+    bucket: String,
+    number: u64,
+    turn: u64,
+}
+
+impl Worker for Client {
+    async fn step(&mut self) -> Done {
+        let key = format!("pulse/{}/{}", self.number, self.turn / 2 % KEYS);
+        let error = if self.turn.is_multiple_of(2) {
+            put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure()
         } else {
-            get(&mut session, &bucket, &key).await
+            get(&mut self.session, &self.bucket, &key).await
         };
+
         // After a failed write there is nothing to read.
-        turn += if error.is_some() { 2 } else { 1 };
-        let ended = clock::now();
-        shared.note(Beat { ended, took: ended - begun, error });
-        tokio::time::sleep_until((begun + every).into()).await;
+        self.turn += if error.is_some() { 2 } else { 1 };
+        Done { bytes: OBJECT_BYTES, error }
     }
 }
 
 async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
     let expected = Content::of(key, 1, OBJECT_BYTES);
     match session.get_verified(bucket, key, expected).await {
-        Outcome::Ok(Err(mismatch)) => Some(format!("wrong bytes: {mismatch}")),
+        Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES}: {mismatch}")),
         other => other.failure(),
     }
 }
@@ -170,21 +130,7 @@ async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::fake::{Defect, Fake};
-
-    #[tokio::test]
-    async fn a_pulse_sees_what_ends_in_a_span_and_counts_errors_apart() {
-        let begun = clock::now();
-        let beat = |millis: u64, error: Option<&str>| Beat {
-            ended: begun + Duration::from_millis(millis),
-            took: Duration::from_millis(millis),
-            error: error.map(str::to_owned),
-        };
-        let beats: Vec<Beat> =
-            (1..=100).map(|n| beat(n, None)).chain([beat(5000, Some("500 InternalError"))]).collect();
-        let figures = Figures::of(&beats);
-        assert_eq!((figures.requests, figures.failed(), figures.max.as_millis()), (101, 1, 100));
-        assert_eq!((figures.p50.as_millis(), figures.p99.as_millis()), (51, 100));
-    }
+    use bulkhead_loadtest::clock;
 
     #[tokio::test]
     async fn a_well_behaved_store_gives_a_pulse_without_errors() {

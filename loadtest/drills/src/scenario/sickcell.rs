@@ -1,7 +1,7 @@
 //! `sickcell`: stops, hangs and garbles one cell in turn while tenants of another cell work. Prints what the tenants see before, during and
 //! after, and how fast requests arrive at the faulty cell when it recovers.
 
-use super::pulse::{Figures, Pulse};
+use super::pulse::Pulse;
 use crate::{
     faults::Victim,
     settings::{Service, Site},
@@ -12,6 +12,7 @@ use bulkhead_loadtest::{
     clock,
     fleet::{Cluster, ListedProcess, Listener, Role},
     limits::{ACCOUNTS_TRIED, RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    report::Summary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -169,7 +170,7 @@ async fn round(
     Ok(complaints)
 }
 
-async fn watch(well: &Tenants, ill: &Tenants, name: &str, time: Duration) -> Figures {
+async fn watch(well: &Tenants, ill: &Tenants, name: &str, time: Duration) -> Summary {
     let begun = clock::now();
     tokio::time::sleep(time).await;
     let (of_well, of_ill) = (well.pulse.between(begun, clock::now()), ill.pulse.between(begun, clock::now()));

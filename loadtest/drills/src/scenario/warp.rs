@@ -9,9 +9,9 @@ use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{PayloadHash, Put, Session, Target},
     clock,
-    driver::{Done, WRONG_BYTES, join_tasks},
+    driver::{Done, Timed, WRONG_BYTES, Worker, join_tasks, run_worker},
     limits::COMPARE_FILLERS,
-    report::parse_size,
+    report::{Summary, milliseconds, parse_size},
     workload::Content,
 };
 use clap::Args;
@@ -85,19 +85,19 @@ impl Op {
     }
 }
 
-/// The result of one request.
+/// One request and its outcome.
 #[derive(Debug, Clone)]
-struct Line {
+struct Request {
     thread: usize,
     op: Op,
-    bytes: u64,
     key: String,
-    error: String,
-    begun: Instant,
+    outcome: Done,
     /// When the answer's head arrived, for GET.
     first_byte: Option<Instant>,
-    ended: Instant,
 }
+
+/// A line of warp's benchmark data.
+type Line = Timed<Request>;
 
 /// Runs the test.
 ///
@@ -122,13 +122,14 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
     while let Some(ended) = clients.join_next().await {
         lines.extend(ended?);
     }
-    lines.sort_by_key(|line| line.begun);
+    lines.sort_by_key(|line| line.started_at);
     println!("{}", summary(&lines));
     if let Some(file) = &warp.benchdata {
         let text = csv(&lines, &site.target.endpoint(), began, wall);
         std::fs::write(file, text).with_context(|| format!("writing {}", file.display()))?;
     }
-    let wrong = lines.iter().filter(|line| line.error.starts_with(WRONG_BYTES)).count();
+    let errors = lines.iter().filter_map(|line| line.result.outcome.error.as_ref());
+    let wrong = errors.filter(|error| error.starts_with(WRONG_BYTES)).count();
     anyhow::ensure!(wrong == 0, "{wrong} reads returned wrong bytes");
     Ok(())
 }
@@ -184,11 +185,9 @@ impl Client {
         }
     }
 
-    async fn run(mut self, end: Instant) -> Vec<Line> {
+    async fn run(self, end: Instant) -> Vec<Line> {
         let mut lines = Vec::new();
-        while clock::now() < end {
-            lines.push(self.step().await);
-        }
+        run_worker(self, None, |now| now >= end, |line| lines.push(line)).await;
         lines
     }
 
@@ -203,8 +202,10 @@ impl Client {
         // Each client keeps at least one object, so that there is something to read.
         if op == Op::Delete && self.keys.len() < 2 { Op::Put } else { op }
     }
+}
 
-    async fn step(&mut self) -> Line {
+impl Worker<Request> for Client {
+    async fn step(&mut self) -> Request {
         let op = self.draw();
         let place = self.dice.random_range(0..self.keys.len().max(1));
         let key = match op {
@@ -212,7 +213,6 @@ impl Client {
             Op::Delete => self.keys.swap_remove(place),
             Op::Get | Op::Stat => self.keys.get(place).cloned().unwrap_or_default(),
         };
-        let begun = clock::now();
         let mut first_byte = None;
         let outcome = match op {
             Op::Put => {
@@ -227,22 +227,20 @@ impl Client {
                 read.and_then(async |download| download.verify(expected, 0).await).await
             }
         };
-        let ended = clock::now();
-        let Done { bytes, error } = outcome.into();
-        let error = error.unwrap_or_default();
-        if op == Op::Put && error.is_empty() {
+        let outcome = Done::from(outcome);
+        if op == Op::Put && outcome.error.is_none() {
             self.keys.push(key.clone());
         }
-        Line { thread: self.thread, op, bytes, key, error, begun, first_byte, ended }
+        Request { thread: self.thread, op, key, outcome, first_byte }
     }
 }
 
 /// The time in which all clients are busy: from when the last client finished its first request until the first client begins its last.
 fn window(lines: &[Line]) -> Option<(Instant, Instant)> {
-    let threads = lines.iter().map(|line| line.thread).max()? + 1;
-    let of = |thread: usize| lines.iter().filter(move |line| line.thread == thread);
-    let from = (0..threads).filter_map(|thread| of(thread).map(|line| line.ended).min()).max()?;
-    let to = (0..threads).filter_map(|thread| of(thread).map(|line| line.begun).max()).min()?;
+    let threads = lines.iter().map(|line| line.result.thread).max()? + 1;
+    let of = |thread: usize| lines.iter().filter(move |line| line.result.thread == thread);
+    let from = (0..threads).filter_map(|thread| of(thread).map(|line| line.ended_at).min()).max()?;
+    let to = (0..threads).filter_map(|thread| of(thread).map(|line| line.started_at).max()).min()?;
     (to > from).then_some((from, to))
 }
 
@@ -254,24 +252,20 @@ fn summary(lines: &[Line]) -> String {
         "op", "requests", "obj/s", "MiB/s", "avg ms", "p50 ms", "p99 ms", "errors"
     );
     for op in Op::ALL {
-        let inside: Vec<&Line> =
-            lines.iter().filter(|line| line.op == op && line.begun >= from && line.ended <= to).collect();
-        let good: Vec<&&Line> = inside.iter().filter(|line| line.error.is_empty()).collect();
-        let mut took: Vec<f64> = good.iter().map(|line| (line.ended - line.begun).as_secs_f64() * 1_000.0).collect();
-        took.sort_by(f64::total_cmp);
-        let at = |share: f64| took.get(((took.len() as f64 * share) as usize).min(took.len().saturating_sub(1)));
-        let bytes: u64 = good.iter().map(|line| line.bytes).sum();
+        let inside = lines.iter().filter(|line| line.result.op == op && line.started_at >= from && line.ended_at <= to);
+        let stats = Summary::new(inside.map(|line| (&line.result.outcome, line.latency())));
+        let succeeded = stats.requests - stats.failed();
         writeln!(
             text,
             "{:<7} {:>9} {:>10.2} {:>10.2} {:>9.2} {:>9.2} {:>9.2} {:>7}",
             op.name(),
-            good.len(),
-            good.len() as f64 / seconds,
-            bytes as f64 / f64::from(1 << 20) / seconds,
-            took.iter().sum::<f64>() / took.len().max(1) as f64,
-            at(0.5).copied().unwrap_or(0.0),
-            at(0.99).copied().unwrap_or(0.0),
-            inside.len() - good.len()
+            succeeded,
+            succeeded as f64 / seconds,
+            stats.bytes as f64 / f64::from(1 << 20) / seconds,
+            milliseconds(stats.mean),
+            milliseconds(stats.p50),
+            milliseconds(stats.p99),
+            stats.failed()
         )
         .expect("writing to a String cannot fail");
     }
@@ -290,18 +284,18 @@ fn csv(lines: &[Line], endpoint: &str, began: Instant, wall: time::OffsetDateTim
         moment.format(&format).unwrap_or_default()
     };
     for (number, line) in lines.iter().enumerate() {
-        let first = line.first_byte.map(at).unwrap_or_default();
+        let first = line.result.first_byte.map(at).unwrap_or_default();
         writeln!(
             text,
             "{number}\t{}\t{}\t\t1\t{}\t{endpoint}\t{}\t{}\t{}\t{first}\t{}\t{}",
-            line.thread,
-            line.op.name(),
-            line.bytes,
-            line.key,
-            line.error.replace(['\t', '\n'], " "),
-            at(line.begun),
-            at(line.ended),
-            (line.ended - line.begun).as_nanos()
+            line.result.thread,
+            line.result.op.name(),
+            line.result.outcome.bytes,
+            line.result.key,
+            line.result.outcome.error.as_deref().unwrap_or_default().replace(['\t', '\n'], " "),
+            at(line.started_at),
+            at(line.ended_at),
+            line.latency().as_nanos()
         )
         .expect("writing to a String cannot fail");
     }
@@ -313,15 +307,11 @@ mod tests {
     use super::*;
 
     fn line(thread: usize, began: Instant, from_ms: u64, to_ms: u64) -> Line {
+        let outcome = Done { bytes: 10, error: None };
         Line {
-            thread,
-            op: Op::Put,
-            bytes: 10,
-            key: "00/00000001.rnd".into(),
-            error: String::new(),
-            begun: began + Duration::from_millis(from_ms),
-            first_byte: None,
-            ended: began + Duration::from_millis(to_ms),
+            started_at: began + Duration::from_millis(from_ms),
+            ended_at: began + Duration::from_millis(to_ms),
+            result: Request { thread, op: Op::Put, key: "00/00000001.rnd".into(), outcome, first_byte: None },
         }
     }
 
