@@ -23,6 +23,7 @@ pub mod machine;
 pub mod meter;
 pub mod null;
 pub mod oracle;
+pub mod populate;
 pub mod program;
 pub mod report;
 pub mod tls;

@@ -2,18 +2,10 @@
 
 use crate::{
     client::{Outcome, PayloadHash, Session, Target},
-    driver::join_tasks,
     limits::COMPARE_FILLERS,
-    workload::Content,
+    populate::populate,
 };
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
-use tokio::task::JoinSet;
+use std::{path::PathBuf, sync::Arc};
 
 /// A service with a bucket and the processes to measure.
 #[derive(Debug)]
@@ -44,25 +36,6 @@ impl Side {
         key: impl Fn(u64) -> String + Clone + Send + 'static,
         bytes: u64,
     ) -> anyhow::Result<()> {
-        let next = Arc::new(AtomicU64::new(0));
-        let mut writers = JoinSet::new();
-        for _ in 0..COMPARE_FILLERS.min(keys) {
-            let (next, key, bucket) = (next.clone(), key.clone(), self.bucket.clone());
-            let mut session = Session::new(self.target.clone(), PayloadHash::Unsigned);
-            writers.spawn(async move {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= keys {
-                        return anyhow::Ok(());
-                    }
-                    write(&mut session, &bucket, &key(number), bytes).await?;
-                }
-            });
-        }
-        join_tasks(writers).await.map(drop)
+        populate(&self.target, &self.bucket, 0..keys, COMPARE_FILLERS, move |number| (key(number), bytes)).await
     }
-}
-
-async fn write(session: &mut Session, bucket: &str, key: &str, bytes: u64) -> anyhow::Result<()> {
-    session.prepare(bucket, key, 1, Content::of(key, 1, bytes)).await.required(&format!("filling {key}"))
 }

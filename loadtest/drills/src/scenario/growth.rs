@@ -2,7 +2,6 @@
 //!
 //! Keys are written and read in random order, so that neither the index nor its cache gains from neighbouring keys.
 
-use super::objects::Place;
 use crate::settings::Service;
 use anyhow::ensure;
 use bulkhead_loadtest::{
@@ -12,6 +11,7 @@ use bulkhead_loadtest::{
     fleet::{ListedProcess, Role},
     machine,
     meter::Meter,
+    populate::populate,
     report::parse_size,
     workload::Content,
 };
@@ -104,8 +104,7 @@ pub async fn run(growth: &Growth) -> anyhow::Result<()> {
     for &objects in &growth.objects {
         let begun = clock::now();
         let bytes = growth.size;
-        let place = Place { target: &bucket.target, bucket: &bucket.name };
-        place.fill(held..objects, FILL_CLIENTS, "filling the bucket", move |number| (key(number), bytes)).await?;
+        populate(&bucket.target, &bucket.name, held..objects, FILL_CLIENTS, move |number| (key(number), bytes)).await?;
         println!("{objects} objects; {} were added in {:.0} s", objects - held, (clock::now() - begun).as_secs_f64());
         held = objects;
         for operation in [Operation::Put, Operation::Get, Operation::List] {

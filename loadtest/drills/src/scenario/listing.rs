@@ -1,11 +1,11 @@
 //! `listing`: creates many keys, lists them page by page and with a delimiter, and counts the index entries that the cell read.
 
-use super::objects::Place;
 use crate::settings::Service;
 use bulkhead_loadtest::{
     client::{ListQuery, Listed, PayloadHash, Session, Target},
     clock,
     fleet::{Cluster, Role},
+    populate::populate,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
@@ -83,8 +83,7 @@ async fn create(listing: &Listing, target: &Arc<Target>) -> anyhow::Result<Strin
     let bucket = super::new_bucket(target, "listing").await?;
     let begun = clock::now();
     let prefixes = listing.prefixes;
-    let place = Place { target, bucket: &bucket };
-    place.fill(0..listing.keys, listing.clients, "creating a key", move |index| (key(prefixes, index), 16)).await?;
+    populate(target, &bucket, 0..listing.keys, listing.clients, move |index| (key(prefixes, index), 16)).await?;
     let seconds = (clock::now() - begun).as_secs_f64();
     println!(
         "created {} keys in {bucket} in {seconds:.1} s, {:.0} per second",

@@ -6,7 +6,6 @@ use crate::limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT};
 use bulkhead_loadtest::{
     client::{Outcome, PayloadHash, Put, Session, Target},
     clock,
-    driver::join_tasks,
     limits::POLL,
     workload::Content,
 };
@@ -15,11 +14,10 @@ use rand::{RngExt as _, rngs::StdRng};
 use std::{
     collections::BTreeMap,
     fmt,
-    ops::{AddAssign, Range, RangeInclusive},
+    ops::{AddAssign, RangeInclusive},
     sync::Arc,
     time::Duration,
 };
-use tokio::task::JoinSet;
 
 /// The version of every object: each is written once.
 const VERSION: u64 = 1;
@@ -54,31 +52,6 @@ enum Deed {
     Write,
     Read,
     Delete,
-}
-
-impl Place<'_> {
-    /// Creates an object for each number, over `clients` connections. `object` returns its key and length; `what` prefixes errors.
-    pub async fn fill(
-        self,
-        numbers: Range<u64>,
-        clients: u64,
-        what: &'static str,
-        object: impl Fn(u64) -> (String, u64) + Copy + Send + 'static,
-    ) -> anyhow::Result<()> {
-        let mut tasks = JoinSet::new();
-        for client in 0..clients {
-            let own = (numbers.start + client..numbers.end).step_by(clients as usize);
-            let mut session = Session::new(self.target.clone(), PayloadHash::Unsigned);
-            let bucket = self.bucket.to_owned();
-            tasks.spawn(async move {
-                for (key, length) in own.map(object) {
-                    session.prepare(&bucket, &key, VERSION, Content::of(&key, VERSION, length)).await.required(what)?;
-                }
-                Ok(())
-            });
-        }
-        join_tasks(tasks).await.map(drop)
-    }
 }
 
 impl AddAssign for Done {

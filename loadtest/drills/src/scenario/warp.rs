@@ -9,8 +9,9 @@ use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{PayloadHash, Put, Session, Target},
     clock,
-    driver::{Done, Timed, WRONG_BYTES, Worker, join_tasks, run_worker},
+    driver::{Done, Timed, WRONG_BYTES, Worker, run_worker},
     limits::COMPARE_FILLERS,
+    populate::populate,
     report::{Summary, milliseconds, parse_size},
     workload::Content,
 };
@@ -110,7 +111,10 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
     );
     let site = warp.service.open().await?;
     let bucket = super::new_bucket(&site.target, "warp").await?;
-    fill(&site.target, &bucket, warp).await?;
+    let connections = COMPARE_FILLERS.min(warp.concurrent as u64);
+    let bytes = warp.obj_size;
+    populate(&site.target, &bucket, 0..warp.objects, connections, move |number| (key(number), bytes)).await?;
+
     let (began, wall) = (clock::now(), clock::wall());
     let end = began + Duration::from_secs(warp.duration);
     let fresh = Arc::new(AtomicU64::new(warp.objects));
@@ -136,26 +140,6 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
 
 fn key(number: u64) -> String {
     format!("{:02}/{number:08}.rnd", number % 100)
-}
-
-async fn fill(target: &Arc<Target>, bucket: &str, warp: &Warp) -> anyhow::Result<()> {
-    let next = Arc::new(AtomicU64::new(0));
-    let mut writers = JoinSet::new();
-    for _ in 0..COMPARE_FILLERS.min(warp.concurrent as u64) {
-        let (next, bucket, objects, bytes) = (next.clone(), bucket.to_owned(), warp.objects, warp.obj_size);
-        let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
-        writers.spawn(async move {
-            loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= objects {
-                    return anyhow::Ok(());
-                }
-                let key = key(number);
-                session.prepare(&bucket, &key, 1, Content::of(&key, 1, bytes)).await.required("filling")?;
-            }
-        });
-    }
-    join_tasks(writers).await.map(drop)
 }
 
 /// One client with its own share of the objects, so that no client reads what another deletes.

@@ -2,11 +2,12 @@
 
 use super::noise::Kind;
 use crate::{
-    scenario::{new_bucket, objects::Place},
+    scenario::new_bucket,
     settings::{NewAccount, Site},
 };
 use bulkhead_loadtest::{
     client::{Lost, Outcome, PayloadHash, Put, Session, Target},
+    populate::populate,
     workload::Content,
 };
 use bulkhead_model::{AccountId, CellId};
@@ -98,8 +99,7 @@ pub async fn prepare(kind: Kind, noisy: &Tenant, doomed: u64) -> anyhow::Result<
         Kind::Deletes => doomed,
     };
     let key = move |at| if kind == Kind::Deletes { deleted(at) } else { format!("listed/{at}") };
-    let place = Place { target: &noisy.target, bucket: &noisy.bucket };
-    place.fill(0..keys, FILLERS, "a key to list or delete", move |at| (key(at), 16)).await
+    populate(&noisy.target, &noisy.bucket, 0..keys, FILLERS, move |at| (key(at), 16)).await
 }
 
 /// The name of a key that is deleted.
