@@ -4,15 +4,14 @@
 //! Everything follows from the seed but the time that decisions take.
 
 mod simulate;
-mod svg;
 
 use anyhow::Context as _;
+use bulkhead_loadtest::html::plot::{Plot, Series};
 use bulkhead_model::Blueprint;
 use bulkhead_service::Env;
 use clap::Parser;
 use simulate::{Fleet, Year};
 use std::path::{Path, PathBuf};
-use svg::{Chart, Line};
 
 /// Simulates a year of a fleet of `aws-small` cells.
 #[derive(Debug, Parser)]
@@ -102,47 +101,51 @@ fn report(year: &Year) {
 
 fn draw(year: &Year, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)?;
-    let line = |name, colour, value: fn(&simulate::Day) -> f64| Line {
-        name,
-        colour,
-        points: year.days.iter().map(|day| (day.day as f64, value(day))).collect(),
+    let daily = |name, class, value: fn(&simulate::Day) -> f64| {
+        line(name, class, year.days.iter().map(|day| (day.day as f64, value(day))).collect())
     };
-    let cells = Chart {
-        title: "Cells over the year",
-        across: "day",
-        up: "cells",
-        lines: vec![
-            line("stamped", "#1f5fa8", |day| day.cells as f64),
-            line("ideal packing", "#c05621", |day| day.ideal as f64),
-            line("closed at the soft limit", "#718096", |day| day.closed as f64),
+    let cells = chart(
+        "Cells over the year",
+        "day",
+        vec![
+            daily("stamped", "a", |day| day.cells as f64),
+            daily("ideal packing", "b", |day| day.ideal as f64),
+            daily("closed at the soft limit", "c", |day| day.closed as f64),
         ],
-    };
-    let fill = Chart {
-        title: "Fill of all cells, scarcest dimension",
-        across: "day",
-        up: "% of capacity",
-        lines: vec![
-            line("fullest", "#9b2c2c", |day| day.all.max * 100.0),
-            line("95th", "#c05621", |day| day.all.p95 * 100.0),
-            line("median", "#1f5fa8", |day| day.all.median * 100.0),
-            line("5th", "#718096", |day| day.all.p5 * 100.0),
+    );
+    let fill = chart(
+        "Fill of all cells in their scarcest dimension, % of capacity",
+        "day",
+        vec![
+            daily("fullest", "d", |day| day.all.max * 100.0),
+            daily("95th", "b", |day| day.all.p95 * 100.0),
+            daily("median", "a", |day| day.all.median * 100.0),
+            daily("5th", "c", |day| day.all.p5 * 100.0),
         ],
-    };
+    );
     let sorted = |values: &[f64]| {
         let of = values.len().max(1) as f64;
         values.iter().enumerate().map(|(at, value)| (at as f64 * 100.0 / of, value * 100.0)).collect::<Vec<_>>()
     };
-    let balance = Chart {
-        title: "Bytes of each cell, at the end of the year and once all accounts have grown",
-        across: "% of cells, emptiest first",
-        up: "% of capacity",
-        lines: vec![
-            Line { name: "once grown", colour: "#c05621", points: sorted(&year.grown_sorted) },
-            Line { name: "end of the year", colour: "#1f5fa8", points: sorted(&year.bytes_sorted) },
+    let balance = chart(
+        "Bytes in each cell, % of capacity",
+        "% of cells, emptiest first",
+        vec![
+            line("after all accounts have grown", "b", sorted(&year.grown_sorted)),
+            line("at the end of the year", "a", sorted(&year.bytes_sorted)),
         ],
-    };
+    );
     for (name, chart) in [("cells", cells), ("fill", fill), ("balance", balance)] {
-        std::fs::write(dir.join(format!("fleet-{name}.svg")), chart.render())?;
+        let document = chart.document().with_context(|| format!("the plot of {name} has no points"))?;
+        std::fs::write(dir.join(format!("fleet-{name}.svg")), document)?;
     }
     Ok(())
+}
+
+fn line(name: &'static str, class: &'static str, points: Vec<(f64, f64)>) -> Series<'static> {
+    Series { name, class, points, dots: false, gap: f64::INFINITY }
+}
+
+fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>) -> Plot<'static> {
+    Plot { title, x_unit, height: 400.0, series, bands: Vec::new(), marks: Vec::new(), limit: None, logarithmic: false }
 }

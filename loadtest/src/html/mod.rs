@@ -1,7 +1,7 @@
 //! HTML reports: one file with verdict, criteria and plots, without scripts or external resources.
 
 mod page;
-mod plot;
+pub mod plot;
 mod sections;
 
 pub use sections::{of_report, of_trace};

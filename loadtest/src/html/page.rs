@@ -1,10 +1,8 @@
 //! The page layout: head, style and tables. Pure.
 
-use super::plot::escape;
+use super::plot::{COLOURS, PLOT_STYLE, escape};
 
 const STYLE: &str = "\
-:root{--ink:#1b1f24;--soft:#5b6570;--rule:#d9dee3;--paper:#fff;--wash:#f5f7f9;--good:#14713d;--bad:#b3261e;\
---a:#2458b8;--b:#c2571a;--c:#7a3fa0;--d:#b3261e}\
 *{box-sizing:border-box}body{margin:0;background:var(--paper);color:var(--ink);\
 font:15px/1.5 system-ui,-apple-system,'Segoe UI',Roboto,'Helvetica Neue',Arial,sans-serif}\
 main{max-width:1104px;margin:0 auto;padding:32px 32px 64px}\
@@ -19,23 +17,17 @@ table{border-collapse:collapse;width:100%;margin:10px 0;font-variant-numeric:tab
 th{text-align:left;font-weight:600;color:var(--soft);font-size:13px;border-bottom:1px solid var(--rule);padding:5px 10px 5px 0}\
 td{padding:4px 10px 4px 0;border-bottom:1px solid var(--wash);vertical-align:top}td.n,th.n{text-align:right}\
 td.good{color:var(--good);font-weight:600}td.bad{color:var(--bad);font-weight:600}tr.bad td{background:#fdf1f0}\
-figure{margin:18px 0}figcaption{color:var(--soft);font-size:13px}ol.marks{margin:4px 0 0;padding-left:22px;color:var(--soft);font-size:13px;columns:2}\
-svg{width:100%;height:auto;display:block;font-family:inherit}svg text{font-size:12px;fill:var(--soft)}\
-svg text.title{font-size:14px;font-weight:600;fill:var(--ink)}svg text.end{text-anchor:end}svg text.tick{text-anchor:middle}\
-svg text.tick.end,svg text.limit.end{text-anchor:end}svg text.name{text-anchor:middle;font-size:11px}\
-.band{fill:#eef2f6}.band.odd{fill:#f8fafb}.grid{stroke:#e3e8ec;stroke-width:1}.axis{stroke:#9aa4ad;stroke-width:1}\
-.line{fill:none;stroke-width:1.8;stroke-linejoin:round}.line.a{stroke:var(--a)}.line.b{stroke:var(--b)}.line.c{stroke:var(--c)}.line.d{stroke:var(--d)}\
-.dot{stroke:#fff;stroke-width:1}.dot.a{fill:var(--a)}.dot.b{fill:var(--b)}.dot.c{fill:var(--c)}.dot.d{fill:var(--d)}\
-line.limit{stroke:var(--bad);stroke-dasharray:5 4;stroke-width:1.2}svg text.limit{fill:var(--bad)}\
-.mark line{stroke:#4a525a;stroke-dasharray:2 3}.mark circle{fill:#4a525a}.mark text{fill:#fff;font-size:10px;text-anchor:middle}\
-@media print{main{padding:0}h2{break-after:avoid}figure,table{break-inside:avoid}}";
+figure{margin:18px 0}figcaption{color:var(--soft);font-size:13px}\
+ol.marks{margin:4px 0 0;padding-left:22px;color:var(--soft);font-size:13px;columns:2}";
+const PRINT_STYLE: &str = "@media print{main{padding:0}h2{break-after:avoid}figure,table{break-inside:avoid}}";
 
 /// A whole page around `body`.
 pub fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
-         <title>{title}</title><style>{STYLE}</style></head>\n<body><main>\n{body}</main></body></html>\n"
+         <title>{title}</title><style>{COLOURS}{STYLE}{PLOT_STYLE}{PRINT_STYLE}</style></head>\n\
+         <body><main>\n{body}</main></body></html>\n"
     )
 }
 

@@ -11,10 +11,27 @@ const BOTTOM: f64 = 34.0;
 /// Approximate number of ticks on an axis.
 const TICKS: f64 = 6.0;
 
+/// The CSS variables that plots and pages use.
+pub(super) const COLOURS: &str = "\
+:root{--ink:#1b1f24;--soft:#5b6570;--rule:#d9dee3;--paper:#fff;--wash:#f5f7f9;--good:#14713d;--bad:#b3261e;\
+--a:#2458b8;--b:#c2571a;--c:#7a3fa0;--d:#b3261e}";
+pub(super) const PLOT_STYLE: &str = "\
+svg{width:100%;height:auto;display:block;font-family:inherit}svg text{font-size:12px;fill:var(--soft)}\
+svg text.title{font-size:14px;font-weight:600;fill:var(--ink)}svg text.end{text-anchor:end}\
+svg text.tick{text-anchor:middle}svg text.tick.end,svg text.limit.end{text-anchor:end}\
+svg text.name{text-anchor:middle;font-size:11px}.band{fill:#eef2f6}.band.odd{fill:#f8fafb}\
+.grid{stroke:#e3e8ec;stroke-width:1}.axis{stroke:#9aa4ad;stroke-width:1}\
+.line{fill:none;stroke-width:1.8;stroke-linejoin:round}.line.a{stroke:var(--a)}.line.b{stroke:var(--b)}\
+.line.c{stroke:var(--c)}.line.d{stroke:var(--d)}.dot{stroke:#fff;stroke-width:1}.dot.a{fill:var(--a)}\
+.dot.b{fill:var(--b)}.dot.c{fill:var(--c)}.dot.d{fill:var(--d)}\
+line.limit{stroke:var(--bad);stroke-dasharray:5 4;stroke-width:1.2}svg text.limit{fill:var(--bad)}\
+.mark line{stroke:#4a525a;stroke-dasharray:2 3}.mark circle{fill:#4a525a}\
+.mark text{fill:#fff;font-size:10px;text-anchor:middle}";
+
 /// A line of the plot.
 pub struct Series<'a> {
     pub name: &'a str,
-    /// CSS class that sets the colour.
+    /// CSS class that sets the colour: `a`, `b`, `c` or `d`.
     pub class: &'a str,
     pub points: Vec<(f64, f64)>,
     /// Draws a dot at each point, for series with few points.
@@ -73,15 +90,31 @@ impl Scale {
 }
 
 impl Plot<'_> {
-    /// The plot as SVG, or a sentence if there are no points.
+    /// The plot as SVG for an HTML page, or a sentence if there are no points.
     pub fn svg(&self) -> String {
-        let points = || self.series.iter().flat_map(|series| series.points.iter());
-        if points().next().is_none() {
-            return format!("<p class=\"none\">{}: nothing was measured.</p>", escape(self.title));
+        self.render("", "")
+            .unwrap_or_else(|| format!("<p class=\"none\">{}: nothing was measured.</p>", escape(self.title)))
+    }
+
+    /// The plot as a self-contained SVG file, or `None` if there are no points.
+    pub fn document(&self) -> Option<String> {
+        let prelude = format!(
+            "<style>{COLOURS}{PLOT_STYLE}svg{{font-family:sans-serif}}</style>\n\
+             <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
+        );
+        self.render(" xmlns=\"http://www.w3.org/2000/svg\"", &prelude)
+    }
+
+    /// Adds `attributes` to the `svg` element, and puts `prelude` before the drawing.
+    fn render(&self, attributes: &str, prelude: &str) -> Option<String> {
+        if self.series.iter().all(|series| series.points.is_empty()) {
+            return None;
         }
+
         let scale = self.scale();
         let mut svg = format!(
-            "<svg viewBox=\"0 0 {WIDTH} {h}\" role=\"img\" aria-label=\"{title}\">\n<text x=\"{LEFT}\" y=\"16\" class=\"title\">{title}</text>\n",
+            "<svg{attributes} viewBox=\"0 0 {WIDTH} {h}\" role=\"img\" aria-label=\"{title}\">\n{prelude}\
+             <text x=\"{LEFT}\" y=\"16\" class=\"title\">{title}</text>\n",
             h = self.height,
             title = escape(self.title)
         );
@@ -94,7 +127,7 @@ impl Plot<'_> {
         self.draw_marks(&mut svg, &scale);
         self.draw_legend(&mut svg);
         svg.push_str("</svg>\n");
-        svg
+        Some(svg)
     }
 
     fn scale(&self) -> Scale {
@@ -317,6 +350,15 @@ mod tests {
         assert!(!svg.contains("NaN") && !svg.contains("inf"));
         assert!(plot(Vec::new()).svg().contains("nothing was measured"));
         assert!(!plot(vec![(1.0, 0.0)]).svg().contains("NaN"), "a single point");
+    }
+
+    #[test]
+    fn document_includes_its_namespace_and_style() {
+        let document = plot(vec![(0.0, 1.0)]).document().expect("the plot has a point");
+
+        assert!(document.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\" "), "{document}");
+        assert!(document.contains("--a:#") && document.contains(".line.a{stroke:var(--a)}"), "{document}");
+        assert_eq!(plot(Vec::new()).document(), None);
     }
 
     #[test]
