@@ -93,7 +93,7 @@ pub enum Command {
         /// Account name, email address or id.
         account: Who,
         /// Cell for the test copy. Default: the target's --drill-cell, or the cell with the most free capacity.
-        #[arg(long)]
+        #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
         #[command(flatten)]
         wait: Wait,
@@ -130,18 +130,18 @@ pub struct Target {
     ///
     /// The key is 64 hex digits; create one with `openssl rand -hex 32`. Keep a copy elsewhere, because backups cannot
     /// be restored without it.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     key_file: String,
     /// File containing the bucket's access key id, secret key and optional session token, one per line.
     ///
     /// To use the machine's role instead, write `source = "instance"`, `"container"` or `"web-identity"` in the file.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     credentials_file: Option<String>,
     /// CA certificate of the S3 server, if the system does not already trust it.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     ca_file: Option<String>,
     /// Region used to sign requests to the bucket.
-    #[arg(long, default_value = "us-east-1")]
+    #[arg(long, value_name = "REGION", default_value = "us-east-1")]
     signing_region: String,
     /// Use compliance mode instead of governance mode if the bucket has object lock.
     #[arg(long)]
@@ -150,19 +150,19 @@ pub struct Target {
     #[arg(long)]
     region: Option<String>,
     /// Hours between backups of an account.
-    #[arg(long, default_value_t = 24)]
+    #[arg(long, value_name = "HOURS", default_value_t = 24)]
     every_hours: u32,
     /// Days between full backups.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, value_name = "DAYS", default_value_t = 30)]
     full_days: u32,
     /// Minimum number of days to keep each backup.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, value_name = "DAYS", default_value_t = 30)]
     keep_days: u32,
     /// Days between automatic drills; 0 disables them.
-    #[arg(long, default_value_t = 7)]
+    #[arg(long, value_name = "DAYS", default_value_t = 7)]
     drill_days: u32,
     /// Cell to run drills in. It can be a closed cell.
-    #[arg(long)]
+    #[arg(long, value_name = "CELL")]
     drill_cell: Option<CellId>,
 }
 
@@ -198,7 +198,7 @@ pub struct Restore {
     /// Cell to restore into. Default: the cell with the most free capacity in the account's regions.
     ///
     /// The cell's region is added to the account's allowed regions.
-    #[arg(long, conflicts_with = "bucket")]
+    #[arg(long, value_name = "CELL", conflicts_with = "bucket")]
     to: Option<CellId>,
     /// Skip damaged or missing backup data and restore the rest.
     #[arg(long, conflicts_with = "bucket")]
@@ -213,7 +213,7 @@ pub struct Restore {
     #[arg(long, requires = "bucket", conflicts_with = "prefix")]
     key: Option<String>,
     /// Write the objects to this bucket of the same account instead of the original bucket.
-    #[arg(long, requires = "bucket")]
+    #[arg(long, value_name = "BUCKET", requires = "bucket")]
     into: Option<String>,
     /// Also restore legal holds and unexpired retention. The destination bucket must have Object Lock.
     #[arg(long, requires = "bucket")]

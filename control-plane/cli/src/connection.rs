@@ -65,7 +65,9 @@ pub struct Settings {
     /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data directory.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
     pub endpoint: Option<String>,
-    /// File containing the API token. Default: `<data>/admin.token`, or the session from `bulkhead login`.
+    /// File containing the API token.
+    ///
+    /// Default: `<data>/admin.token`, or the session from `bulkhead login`.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// CA certificate for mutual TLS.

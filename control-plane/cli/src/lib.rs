@@ -26,6 +26,7 @@ mod fleet;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
+mod help;
 mod host;
 mod jobs;
 mod key;
@@ -256,7 +257,7 @@ enum Command {
 pub async fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let version: &'static str = version(build::own()).leak();
-    let matches = Arguments::command().version(version).try_get_matches_from(&words);
+    let matches = help::compact(Arguments::command()).version(version).try_get_matches_from(&words);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {

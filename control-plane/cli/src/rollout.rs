@@ -48,7 +48,7 @@ pub enum Command {
         #[arg(long, value_name = "PATH-OR-VERSION")]
         build: Option<PathBuf>,
         /// Seconds to monitor each wave before starting the next.
-        #[arg(long, default_value_t = WAVE_SECONDS)]
+        #[arg(long, value_name = "SECONDS", default_value_t = WAVE_SECONDS)]
         bake_seconds: u64,
         /// Number of requests of each kind (write, read, list and delete) that a wave must serve.
         ///
@@ -70,7 +70,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead rollout status")]
     Status {
         /// Seconds to follow the rollout's progress; 0 returns immediately.
-        #[arg(long, default_value_t = 0)]
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u64,
     },
     /// Pause the rollout.

@@ -73,7 +73,7 @@ pub struct Set {
     #[arg(long, value_name = "VERSION")]
     expected_version: Option<u64>,
     /// Seconds to monitor each wave before starting the next (10 to 86400). Use 0 to change all cells at once.
-    #[arg(long, default_value_t = BAKE_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = BAKE_SECONDS)]
     bake_seconds: u64,
     #[command(flatten)]
     wait: Wait,

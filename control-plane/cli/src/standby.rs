@@ -100,7 +100,7 @@ pub enum Command {
         #[arg(long = "in", value_name = "REGION", required_unless_present = "to")]
         in_region: Option<String>,
         /// Cell for the standby.
-        #[arg(long)]
+        #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
         #[command(flatten)]
         wait: Wait,
@@ -216,7 +216,7 @@ pub struct FailOver {
     #[command(flatten)]
     accounts: Accounts,
     /// Cell to fail over to. Default: the most up-to-date standby, or else the copy kept after the last move.
-    #[arg(long)]
+    #[arg(long, value_name = "CELL")]
     to: Option<CellId>,
     /// Fail over immediately, even if the account's cell may still be running.
     ///

@@ -1,6 +1,7 @@
 //! Tests of parsing, help and output.
 
 mod documented;
+mod help;
 mod outputs;
 
 use super::{
@@ -26,30 +27,11 @@ fn assert_snapshot(name: &str, actual: &str) {
 
 /// Every command with its path, starting with `bulkhead` itself.
 fn all_commands() -> Vec<(String, Command)> {
-    let mut root = Arguments::command().mut_args(|arg| {
-        let reads_environment = arg.get_env().is_some();
-        arg.hide_env_values(reads_environment)
-    });
+    let mut root = Arguments::command();
     root.build();
     let mut found = vec![("bulkhead".to_owned(), root.clone())];
     leaves(&root, "bulkhead", &mut found);
     found
-}
-
-#[test]
-fn help_matches_its_snapshot() {
-    let mut text = String::new();
-    for (path, command) in all_commands() {
-        // The global options are recorded once, not for each command.
-        let command =
-            command.mut_args(|arg| if arg.is_global_set() && path != "bulkhead" { arg.hide(true) } else { arg });
-        let help = command.term_width(120).render_long_help();
-        for line in format!("$ {path} --help\n{help}\n").lines() {
-            text.push_str(line.trim_end());
-            text.push('\n');
-        }
-    }
-    assert_snapshot("help.txt", &text);
 }
 
 #[test]

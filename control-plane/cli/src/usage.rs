@@ -30,7 +30,7 @@ pub struct Usage {
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
     /// Split the report into periods of this length. Default: one total.
-    #[arg(long, value_enum)]
+    #[arg(long, value_name = "PERIOD", value_enum)]
     by: Option<Period>,
     /// Show each bucket of the account.
     #[arg(long, requires = "account")]
@@ -39,7 +39,7 @@ pub struct Usage {
     #[arg(long, conflicts_with = "account")]
     cell: Option<CellId>,
     /// Sort accounts by this value, largest first.
-    #[arg(long, value_enum, default_value_t = Column::ByteHours, conflicts_with = "account")]
+    #[arg(long, value_name = "COLUMN", value_enum, default_value_t = Column::ByteHours, conflicts_with = "account")]
     top: Column,
     /// Print CSV with exact numbers.
     ///

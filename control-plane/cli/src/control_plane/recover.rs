@@ -48,7 +48,7 @@ pub struct Recover {
     #[arg(long)]
     pub config: Option<PathBuf>,
     /// Seconds to wait for completion. The recovery continues in the background.
-    #[arg(long, default_value_t = RECOVER_WAIT_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = RECOVER_WAIT_SECONDS)]
     wait: u64,
 }
 

@@ -149,17 +149,16 @@ pub struct UpOptions {
     /// The fleet's other processes use the ports directly above this one.
     #[arg(long)]
     pub port: Option<u16>,
-    /// IP addresses to listen on, separated by commas. Default: loopback.
+    /// Comma-separated IP addresses, to test nodes in separate networks. Default: loopback.
     ///
-    /// The router and the control plane use the first address, and the nodes of each cell use the others. Intended for tests that
-    /// put each node in its own network.
-    #[arg(long, value_delimiter = ',')]
+    /// The router and the control plane listen on the first, and each cell's nodes on the others.
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     pub hosts: Vec<IpAddr>,
     /// Blueprint of a new fleet's cells. Default: dev. Use dev-coded for erasure coding.
-    #[arg(long, value_parser = bulkhead_model::blueprint::DEV_BLUEPRINTS)]
+    #[arg(long, value_name = "NAME", value_parser = bulkhead_model::blueprint::DEV_BLUEPRINTS)]
     pub blueprint: Option<String>,
-    /// Directory containing blueprint files. Default: `./blueprints` if present, otherwise the built-in blueprints.
-    #[arg(long)]
+    /// Directory of blueprints. Default: `./blueprints` if present, or the built-in ones.
+    #[arg(long, value_name = "DIR")]
     pub blueprints: Option<PathBuf>,
     /// Create only the cell c1, which saves CPU time and memory.
     ///
@@ -168,7 +167,7 @@ pub struct UpOptions {
     pub one_cell: bool,
     /// Skip the load test that certifies new cells. For testing only.
     ///
-    /// The certificates of these cells are shown as WAIVED. The fleet remembers this option until you specify --certified.
+    /// Their certificates are shown as WAIVED. The fleet remembers this option until you specify --certified.
     #[arg(long)]
     pub uncertified: bool,
     /// Require certification again after --uncertified.

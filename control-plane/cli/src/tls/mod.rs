@@ -26,7 +26,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead tls authority --out fleet-ca")]
     Authority {
         /// Directory to write ca.crt and ca.key to. It must not already contain a CA.
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Days until the CA expires.
         #[arg(long, default_value_t = AUTHORITY_DAYS)]
@@ -41,7 +41,7 @@ pub enum Command {
     )]
     Issue {
         /// Directory containing ca.crt and ca.key.
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         authority: PathBuf,
         /// Subject of the certificate, also used for the file names NAME.crt and NAME.key.
         #[arg(long)]
@@ -50,7 +50,7 @@ pub enum Command {
         #[arg(long, value_delimiter = ',', value_parser = crate::node::address::<IpAddr>)]
         address: Vec<IpAddr>,
         /// Directory to write the certificate and key to.
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Days until the certificate expires.
         #[arg(long, default_value_t = CERTIFICATE_DAYS)]

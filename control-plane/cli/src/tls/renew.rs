@@ -24,7 +24,7 @@ use std::{
 #[derive(Debug, Args)]
 pub struct Renew {
     /// Directory containing ca.crt and ca.key.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     authority: PathBuf,
     /// Certificate files, or directories to search for .crt and .pem files.
     #[arg(required = true, value_name = "PATH")]

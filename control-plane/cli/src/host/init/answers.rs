@@ -34,7 +34,7 @@ pub struct Answers {
     #[arg(long)]
     hosts: Option<usize>,
     /// Number of control plane nodes: 1 or 3. Default: 3.
-    #[arg(long)]
+    #[arg(long, value_name = "NODES")]
     control_planes: Option<usize>,
     /// Number of routers. Default: 3.
     #[arg(long)]

@@ -1,0 +1,77 @@
+//! Lays out `--help` so that each page fits on a screen.
+//!
+//! Only the presentation changes. Manual pages and shell completions are generated from the original definition, so
+//! they still offer the global options for every command.
+
+use clap::{Arg, Command};
+
+/// The top-level commands by task, in the order in which `bulkhead --help` lists them.
+pub const GROUPS: [(&str, &[&str]); 6] = [
+    ("Set up and upgrade a fleet", &["dev", "init", "host", "blueprint", "tls", "dns", "setting", "rollout"]),
+    ("Monitor the fleet", &["health", "status", "fleet", "slo", "usage", "audit", "operation"]),
+    ("Maintain the fleet", &["cell", "node", "disk", "worker", "control-plane"]),
+    ("Manage tenants", &["account", "key", "user", "access", "backup"]),
+    ("Authenticate", &["login", "logout", "token"]),
+    ("Work with buckets as a tenant", &["archive", "dedup"]),
+];
+
+const OVERVIEW_FOOTER: &str = "To try Bulkhead, run `bulkhead dev up`. For details, add --help to a command.";
+const COMMAND_FOOTER: &str = "For global options such as --json and --endpoint, see `bulkhead --help`.";
+const COMMAND_TEMPLATE: &str = "{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
+
+/// Groups the commands of `root`, lists its global options only once, and puts each option beside its description.
+pub fn compact(root: Command) -> Command {
+    // clap copies a global option into each subcommand, unless the subcommand already has one with that ID.
+    let global_options = root.get_arguments().filter(|option| option.is_global_set());
+    let hidden_options: Vec<Arg> = global_options.map(|option| option.clone().hide(true)).collect();
+    let template = overview_template(&root);
+
+    root.help_template(template)
+        .long_about(None)
+        .after_help(OVERVIEW_FOOTER)
+        .mut_args(|option| option.long_help(None).hide_env_values(true))
+        .mut_subcommands(|command| compact_subcommand(command).args(&hidden_options))
+}
+
+/// The template of `bulkhead --help`. clap cannot group subcommands, so the list is part of the template.
+fn overview_template(root: &Command) -> String {
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
+    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+
+    // As in clap's own list, every line is indented, and exactly the names of commands follow two spaces.
+    let mut commands = format!("{header}Commands:{header:#}\n");
+    for (task, names) in GROUPS {
+        commands.push_str(&format!(" {header}{task}:{header:#}\n"));
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let name = command.get_name();
+            let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
+            commands.push_str(&format!("  {literal}{name:width$}{literal:#}  {summary}\n"));
+        }
+    }
+
+    let options = format!("{header}Global options:{header:#}\n{{options}}");
+    format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}\n{options}{{after-help}}")
+}
+
+/// clap spreads each option over three or more lines if a command has any long text. Moving the long texts to the
+/// fields for short ones keeps every word, and selects the layout with two columns.
+fn compact_subcommand(command: Command) -> Command {
+    let description = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
+    let example = command.get_after_help().map(|example| format!("{example}\n\n")).unwrap_or_default();
+
+    command
+        .help_template(COMMAND_TEMPLATE)
+        .before_help(description)
+        .long_about(None)
+        .after_help(example + COMMAND_FOOTER)
+        .mut_args(join_paragraphs)
+        .mut_subcommands(compact_subcommand)
+}
+
+fn join_paragraphs(option: Arg) -> Arg {
+    match option.get_long_help().map(ToString::to_string) {
+        Some(text) => option.help(text.replace("\n\n", " ")).long_help(None),
+        None => option,
+    }
+}
