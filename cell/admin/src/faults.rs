@@ -87,7 +87,8 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
         });
         return Ok(());
     }
-    local.take_out(&path, "certification is testing the loss of this disk").map_err(refused)?;
+    let outage = bulkhead_cell_chunks::Outage::Failed("certification is testing the loss of this disk".into());
+    local.take_out(&path, outage).map_err(refused)?;
     admin.env.tasks.spawn("return-lost-disk", async move {
         let returned = stopping.run_until_cancelled(async {
             ended.await;

@@ -2,11 +2,7 @@
 
 use super::{Admin, coding};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{
-    DiskFigures, DiskStore, ExtentFigures, Outage,
-    health::{DiskState, OFFLINE},
-    latency::Latency,
-};
+use bulkhead_cell_chunks::{DiskFigures, DiskStore, ExtentFigures, Outage, health::DiskState, latency::Latency};
 use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
 use bulkhead_cell_limits::EXTENTS_LISTED;
 use bulkhead_model::api::cell::{
@@ -77,7 +73,7 @@ pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
         (Some(Outage::Opening), _) => (NodeDiskState::Starting, None),
         (Some(Outage::Hung), _) => (NodeDiskState::Hung, None),
         (Some(Outage::Missing(why)), _) => (NodeDiskState::Missing, Some(why)),
-        (Some(Outage::Failed(why)), _) if why == OFFLINE => (NodeDiskState::Offline, Some(why)),
+        (Some(offline @ Outage::Offline), _) => (NodeDiskState::Offline, Some(offline.to_string())),
         (Some(Outage::Failed(why)), _) => (NodeDiskState::Failed, Some(why)),
         (None, DiskState::Suspect { last, .. } | DiskState::Failed { last }) => (NodeDiskState::Suspect, Some(last)),
         (None, DiskState::Healthy) => {

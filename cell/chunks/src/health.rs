@@ -10,9 +10,6 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// The reason that marks a disk as offline rather than failed.
-pub const OFFLINE: &str = "an operator took it offline";
-
 /// Health of the disk.
 ///
 /// ```text
@@ -45,6 +42,9 @@ pub enum Outage {
     /// Its chunks are still read if there is no other copy.
     #[error("{0}")]
     Failed(String),
+    /// Treated like a failed disk, but stays readable after its replacement or removal.
+    #[error("an operator took it offline")]
+    Offline,
     /// It was emptied or unmounted.
     #[error("{0}")]
     Missing(String),
@@ -116,7 +116,7 @@ impl DiskHealth {
 
     /// As [`DiskHealth::while_in_service`], but also on a disk that has failed.
     pub(crate) fn while_readable<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Outage>> {
-        self.until(|outage| !matches!(outage, Outage::Failed(_)), work)
+        self.until(|outage| !matches!(outage, Outage::Failed(_) | Outage::Offline), work)
     }
 
     async fn until<F: Future>(&self, stops: fn(&Outage) -> bool, work: F) -> Result<F::Output, Outage> {

@@ -2,7 +2,7 @@
 //!
 //! The extents move to this node's own directory on the disk, because a host deletes the directories of removed nodes.
 
-use super::{OFFLINE, candidate::Candidate, label::Label};
+use super::{Outage, candidate::Candidate, label::Label};
 use crate::{Admin, error::AdminError};
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
@@ -107,7 +107,7 @@ impl Admin {
         let local = self.chunks.local();
         let left = local.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(failed)?;
         if known.is_some() {
-            local.take_out(&dir, OFFLINE)?;
+            local.take_out(&dir, Outage::Offline)?;
         }
         let disk = self.open_disk(known.map(|_| dir.clone()), dir).await?;
         if left > 0 {

@@ -13,10 +13,7 @@ pub use saved::SavedDisks;
 
 use super::{Admin, accounts::json, error::AdminError, storage};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{
-    DiskChangeError, DiskStore, Outage,
-    health::{DiskState, OFFLINE},
-};
+use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage, health::DiskState};
 use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
 use bytes::Bytes;
 use candidate::Candidate;
@@ -96,7 +93,7 @@ impl Admin {
         // The last data disk of a node stays in service even if its errors have stopped its writes.
         let refuses_writes = !known.takes_writes() || matches!(known.state(), DiskState::Failed { .. });
         match known.outage() {
-            Some(Outage::Failed(_)) if !self.has_index(&known) => {}
+            Some(Outage::Failed(_) | Outage::Offline) if !self.has_index(&known) => {}
             None if refuses_writes && !self.has_index(&known) => {}
             None | Some(_) => {
                 let (node, state) = (self.node_name(), self.describe(&known).state.name());
@@ -112,7 +109,7 @@ impl Admin {
             })?;
         }
         if known.is_in_service() {
-            self.chunks.local().take_out(&dir, OFFLINE)?;
+            self.chunks.local().take_out(&dir, Outage::Offline)?;
         }
         self.open_disk(Some(dir.clone()), dir).await
     }
@@ -138,7 +135,7 @@ impl Admin {
         };
         let dir = self.check_disk(new).await?;
         if old.is_in_service() {
-            self.chunks.local().take_out(old.path(), OFFLINE)?;
+            self.chunks.local().take_out(old.path(), Outage::Offline)?;
             return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old) });
         }
         self.open_disk(Some(old.path().to_owned()), dir).await
@@ -156,7 +153,7 @@ impl Admin {
             )));
         }
         if old.is_in_service() {
-            local.take_out(old.path(), OFFLINE)?;
+            local.take_out(old.path(), Outage::Offline)?;
             return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old) });
         }
 

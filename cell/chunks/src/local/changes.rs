@@ -1,11 +1,7 @@
 //! Adds, takes out and replaces disks while the node runs. None of these calls deletes a chunk from a disk.
 
 use super::{DiskSet, LocalStore, monitor};
-use crate::{
-    DiskChangeError, DiskStore, OpenError,
-    disk::Disk as _,
-    health::{OFFLINE, Outage},
-};
+use crate::{DiskChangeError, DiskStore, OpenError, disk::Disk as _, health::Outage};
 use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK, FREED_AT_ONCE_MAX};
 use std::{
     io,
@@ -79,7 +75,7 @@ impl LocalStore {
     async fn forget_disk(&self, old: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
         self.set.retire(old);
         self.set.remove(old);
-        if old.outage() == Some(Outage::Failed(OFFLINE.into())) {
+        if old.outage() == Some(Outage::Offline) {
             self.set.leaving.lock().push(Arc::clone(old));
         } else {
             old.close_or_log().await;
@@ -98,13 +94,13 @@ impl LocalStore {
         }
     }
 
-    /// Treats a disk as failed until it is replaced or the node restarts.
+    /// Takes a disk out of service until it is replaced or the node restarts.
     ///
     /// # Errors
     /// When the node has no such disk.
-    pub fn take_out(&self, path: &Path, why: &str) -> Result<(), DiskChangeError> {
-        let (disk, failed) = (self.find(path)?, Outage::Failed(why.to_owned()));
-        self.set.change(&disk, |now| matches!(now, None | Some(Outage::Hung)), Some(failed));
+    pub fn take_out(&self, path: &Path, outage: Outage) -> Result<(), DiskChangeError> {
+        let disk = self.find(path)?;
+        self.set.change(&disk, |now| matches!(now, None | Some(Outage::Hung)), Some(outage));
         Ok(())
     }
 

@@ -129,7 +129,7 @@ impl DiskSet {
             return self.reopen_if_back(disk).await;
         }
         let outage = disk.outage();
-        let counts_errors = !matches!(outage, Some(Outage::Failed(_))) && self.can_do_without(disk);
+        let counts_errors = !matches!(outage, Some(Outage::Failed(_) | Outage::Offline)) && self.can_do_without(disk);
         let probes = outage == Some(Outage::Hung) || (counts_errors && is_probe_due);
         let (parts, after) = (disk.parts.clone(), *cursor);
         let Ok(checked) = disk.tasks.blocking(move || check(&parts, after, probes)).await else { return };

@@ -73,7 +73,7 @@ async fn a_shard_does_not_overflow_from_a_full_disk_to_the_disk_of_another_shard
 async fn with_shared_disk(freed: ChunkId, other: ChunkId) -> LocalStore {
     let machine = Machine::new(&[ROOM; 2]);
     let store = machine.open().await;
-    store.take_out(Path::new("1"), "a test").expect("a disk");
+    store.take_out(Path::new("1"), crate::Outage::Failed("a test".into())).expect("a disk");
     put(&store, freed).await.expect("stored");
     store.free(&[freed]);
     put(&store, other).await.expect("stored");

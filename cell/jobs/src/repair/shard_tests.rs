@@ -122,7 +122,7 @@ async fn a_shard_without_a_disk_counts_as_missing_but_takes_no_room_in_the_queue
     let (store, local) = (&cell.stores[0], cell.stores[0].local());
     let shard = lose(&cell, 0, 0, 1)[0];
     for disk in local.disks().iter().filter(|disk| !shard.shards(SCHEME).any(|sibling| disk.has(sibling))) {
-        local.take_out(disk.path(), "removed").expect("a known disk");
+        local.take_out(disk.path(), bulkhead_cell_chunks::Outage::Failed("removed".into())).expect("a known disk");
     }
     enqueuer.all(&[shard], 10).await;
     assert_eq!(figures.redundancy.lock().blocked_so_far.map(|blocked| (blocked.shards, blocked.bytes)), Some((1, 10)));
