@@ -9,7 +9,10 @@ use bulkhead_model::{CellId, restrictions::Subject};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The result of the comparison with the cells since this process began. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -22,6 +25,8 @@ struct State {
     compared: bool,
     /// What the comparison waits for, and what it could not settle.
     waits: Vec<String>,
+    /// The unheard cells that have an entry in `waits`.
+    explained: BTreeSet<CellId>,
     conflicts: Vec<String>,
     /// Nodes whose addresses an operator has given to this process.
     named: Vec<CellAt>,
@@ -74,6 +79,19 @@ impl Trust {
         self.state.lock().waits.clone()
     }
 
+    /// Like [`Trust::waits`], with an entry for each of the `unheard` cells. The hold is replicated, but each node has
+    /// only the reasons that it found itself.
+    pub fn waits_including<'a>(&self, unheard: impl Iterator<Item = &'a CellId>) -> Vec<String> {
+        let state = self.state.lock();
+        let added = unheard.filter(|cell| !state.explained.contains(*cell)).map(|cell| {
+            format!(
+                "cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run \
+                 `bulkhead cell write-off {cell}`"
+            )
+        });
+        state.waits.iter().cloned().chain(added).collect()
+    }
+
     /// The conflicts that an operator must resolve: changes by revoked tokens, and names that two accounts claim.
     pub fn conflicts(&self, view: &dyn Reader) -> Result<Vec<String>, StoreError> {
         let mut conflicts = Vec::new();
@@ -97,13 +115,18 @@ impl Trust {
     }
 
     pub fn wait(&self, waits: Vec<String>) {
-        self.state.lock().waits = waits;
+        let mut state = self.state.lock();
+        state.waits = waits;
+        state.explained.clear();
     }
 
-    /// Records a comparison that is complete except for the cells and hosts in `waits`.
-    pub fn hold(&self, waits: Vec<String>, conflicts: Vec<String>) {
+    /// Records a comparison that is complete except for the `unheard` cells and the hosts in `other_waits`.
+    pub fn hold(&self, unheard: BTreeMap<CellId, String>, other_waits: Vec<String>, conflicts: Vec<String>) {
         let mut state = self.state.lock();
-        (state.compared, state.waits, state.conflicts) = (true, waits, conflicts);
+        state.compared = true;
+        state.explained = unheard.keys().cloned().collect();
+        state.waits = unheard.into_values().chain(other_waits).collect();
+        state.conflicts = conflicts;
     }
 
     pub fn add_conflict(&self, conflict: String) {
@@ -155,6 +178,7 @@ impl Trust {
         let mut state = self.state.lock();
         state.compared = true;
         state.waits.clear();
+        state.explained.clear();
         state.named.clear();
         state.read.clear();
         state.has_read_backups = false;
@@ -164,4 +188,22 @@ impl Trust {
 
 fn is_recovering(directory: &Directory) -> Result<bool, DirectoryError> {
     Ok(read::fleet(&directory.local_view())?.is_some_and(|fleet| fleet.recovery != Recovery::Done))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_unheard_cell_is_mentioned_once() {
+        let cells: [CellId; 2] = ["c10", "c1"].map(|name| name.parse().expect("a label"));
+        let trust = Trust::default();
+        trust.hold([(cells[0].clone(), "no answer".to_owned())].into(), Vec::new(), Vec::new());
+
+        let waits = trust.waits_including(cells.iter());
+        assert!(matches!(&waits[..], [_, added] if added.starts_with("cell c1 ")), "{waits:?}");
+
+        trust.wait(vec!["the comparison failed".into()]);
+        assert_eq!(trust.waits_including(cells.iter()).len(), 3);
+    }
 }

@@ -29,7 +29,7 @@ use axum::{
 };
 use bulkhead_api::Recovery;
 use bulkhead_hosting::bootstrap::CellAt;
-use bulkhead_model::{CellId, ClaimId, restrictions::Subject};
+use bulkhead_model::{ClaimId, restrictions::Subject};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
@@ -94,10 +94,8 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
-    let (hold, mut waits_for) = (read::hold(&view)?, cx.trust.waits());
-    for cell in hold.iter().flat_map(|hold| &hold.unheard) {
-        mention(cell, &mut waits_for);
-    }
+    let hold = read::hold(&view)?;
+    let mut waits_for = cx.trust.waits_including(hold.iter().flat_map(|hold| &hold.unheard));
     if hold.is_some() && !publishes {
         waits_for.push("to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery --finish`".into());
     }
@@ -109,14 +107,6 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
         unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
         publishes,
     }))
-}
-
-/// Adds an unheard cell unless it is already listed. The hold is replicated, but each node has only the reasons that it found itself.
-fn mention(cell: &CellId, waits_for: &mut Vec<String>) {
-    let name = format!("cell {cell} ");
-    if !waits_for.iter().any(|reason| reason.contains(&name)) {
-        waits_for.push(format!("cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run `bulkhead cell write-off {cell}`"));
-    }
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
@@ -167,18 +157,4 @@ pub async fn add_node(State(cx): State<Context>, extract::Body(node): extract::B
         return Err(Failure::invalid(format!("a recovery accepts at most {NAMED_NODES_MAX} node addresses")));
     }
     show(State(cx)).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::mention;
-
-    #[test]
-    fn every_unheard_cell_is_mentioned_once() {
-        let mut waits_for = vec!["cell c10 does not answer".to_owned()];
-        for cell in ["c10", "c1", "c1"] {
-            mention(&cell.parse().expect("a label"), &mut waits_for);
-        }
-        assert!(matches!(&waits_for[..], [_, added] if added.starts_with("cell c1 ")), "{waits_for:?}");
-    }
 }

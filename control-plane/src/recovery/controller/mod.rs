@@ -257,7 +257,7 @@ impl Keeper {
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
             self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
         }
-        self.trust.hold(unheard.into_values().chain(other_waits).collect(), conflicts);
+        self.trust.hold(unheard, other_waits, conflicts);
         Ok(fleet.recovery == Recovery::Done)
     }
 
