@@ -33,6 +33,18 @@ export function isDenied(error) {
   return hasCode(error, "AccessDenied", "AccessDeniedException", "AuthorizationError", "forbidden");
 }
 
+// S3 has no separate codes for the next two errors. No other module may branch on the wording of an error.
+
+/** @param {unknown} error */
+export function lacksObjectLock(error) {
+  return error instanceof ApiError && error.code === "InvalidRequest" && error.message.includes("missing Object Lock");
+}
+
+/** @param {unknown} error */
+export function needsCustomerKey(error) {
+  return error instanceof ApiError && error.message.includes("using a form of Server Side Encryption");
+}
+
 /**
  * Resolves to `undefined` if the request fails with one of the codes, which must mean that the resource is absent.
  * @template T

@@ -2,7 +2,7 @@
 
 import { s3, s3Xml } from "../../lib/aws.js";
 import { h } from "../../lib/dom.js";
-import { hasCode, unlessAbsent } from "../../lib/errors.js";
+import { lacksObjectLock, unlessAbsent } from "../../lib/errors.js";
 import { dateTime, relativeTime } from "../../lib/format.js";
 import { now } from "../../lib/http.js";
 import { toXml } from "../../lib/xml.js";
@@ -34,7 +34,7 @@ export function locksCard(address, signal) {
    */
   const read = (setting) =>
     s3Xml({ ...locate(address, { [setting]: "" }), signal }).catch((error) => {
-      if (hasCode(error, "InvalidRequest") && error.message.includes("missing Object Lock")) return null;
+      if (lacksObjectLock(error)) return null;
       throw error;
     });
   const retention = loadIfAllowed("retention", async (reload) => {

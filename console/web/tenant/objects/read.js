@@ -1,7 +1,7 @@
 // Reads the properties, tags and versions of objects.
 
 import { s3, s3Xml } from "../../lib/aws.js";
-import { ApiError, hasCode } from "../../lib/errors.js";
+import { ApiError, hasCode, needsCustomerKey } from "../../lib/errors.js";
 import { decodeKey } from "../files/listing.js";
 import { locate } from "./address.js";
 
@@ -34,7 +34,7 @@ export async function headObject(address, signal) {
 
 /** @param {unknown} error */
 function explain(error) {
-  if (!(error instanceof ApiError && error.message.includes("using a form of Server Side Encryption"))) throw error;
+  if (!needsCustomerKey(error)) throw error;
   const message =
     "This file is encrypted with a customer-provided key (SSE-C), so the console cannot read or copy it. " +
     "Use an S3 client that has the key.";
