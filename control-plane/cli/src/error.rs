@@ -113,7 +113,7 @@ impl CliError {
 
 /// If `message` starts with an API field, replaces the field with the flag that sets it.
 fn with_flag(message: String) -> String {
-    let Some((field, rest)) = message.split_once(" is ").filter(|(field, _)| !field.contains(' ')) else {
+    let Some((field, rest)) = bulkhead_model::error_text::invalid_field(&message) else {
         return message;
     };
     let is_limit = bulkhead_model::Limit::ALL.iter().any(|limit| limit.to_string() == field);

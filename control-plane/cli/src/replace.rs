@@ -7,11 +7,8 @@ use crate::{
     progress::{Amount, Progress},
 };
 use bulkhead_api::{ReplaceStep, Replacement};
-use bulkhead_control_plane::{
-    cells::rules::{replacement::VERIFYING, troubles::CANNOT_GO_ON},
-    limits::POLL_PAUSE,
-};
-use bulkhead_model::{CellId, NodeId, text::duration};
+use bulkhead_control_plane::limits::POLL_PAUSE;
+use bulkhead_model::{CellId, NodeId, error_text::StepKind, text::duration};
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::time::Duration;
@@ -128,7 +125,7 @@ pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: 
                 .into_iter()
                 .last()
                 .map(|step| step.what)
-                .filter(|what| what.starts_with(CANNOT_GO_ON) || what.starts_with(VERIFYING));
+                .filter(|what| matches!(StepKind::from_text(what), StepKind::Blocked | StepKind::Verifying));
             if let Some(what) = last.filter(|what| trouble.replace(what.clone()).as_ref() != Some(what)) {
                 display.log(clock.wall(), &format!("The replacement {what}"));
             }

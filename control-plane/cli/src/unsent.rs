@@ -14,6 +14,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
 use bulkhead_model::{
     api::control_plane::{KeptVersion, UnsentChange},
+    error_text::ChangeKind,
     text::{bytes, count},
 };
 use bulkhead_service::durable;
@@ -280,7 +281,7 @@ fn among_changes(last: &Failover, kept: &[KeptVersion]) -> Option<Vec<KeptVersio
     let unsent = kept.iter().filter(|kept| {
         changed.get(&(Some(&kept.bucket), Some(&kept.key))).into_iter().flatten().any(|change| {
             change.version.as_ref().is_none_or(|version| *version == kept.version)
-                && (kept.is_locked || change.what.starts_with("object"))
+                && (kept.is_locked || ChangeKind::from_text(&change.what) == ChangeKind::Object)
         })
     });
     (last.unsent.is_some() && last.why.is_none()).then(|| unsent.cloned().collect())
@@ -321,13 +322,13 @@ fn changes_text(last: &Failover) -> String {
     if !rows.is_empty() {
         text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
-    if last.changes.iter().any(|one| one.what == "encryption key written") {
+    if last.changes.iter().any(|one| ChangeKind::from_text(&one.what) == ChangeKind::EncryptionKeyWritten) {
         text.push_str(
             "Missing KMS keys are copied without their aliases, and the tenant must enable them. A key is not copied if \
              it is pending deletion or if either cell has not been upgraded; its versions then need --allow-sse-s3.\n",
 );
     }
-    if last.changes.iter().any(|one| one.what == "message written") {
+    if last.changes.iter().any(|one| ChangeKind::from_text(&one.what) == ChangeKind::MessageWritten) {
         text.push_str("Unsent messages need no merge. Bulkhead copies them to their queues.\n");
     }
     text

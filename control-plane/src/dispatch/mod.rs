@@ -19,7 +19,7 @@ use crate::{
     directory::Directory,
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Window, call::Failure};
+use bulkhead_moves::{Window, call::Failure, response::CodedFailure};
 use bulkhead_service::Env;
 use bulkhead_worker::{
     execute::{self, Kind},
@@ -74,7 +74,7 @@ impl Dispatcher {
 pub struct Job<T> {
     supervisor: Arc<Supervisor>,
     /// The mutex only makes the job `Sync`.
-    running: Mutex<Option<BoxFuture<'static, Result<String, Failure>>>>,
+    running: Mutex<Option<BoxFuture<'static, Result<String, CodedFailure>>>>,
     reports: watch::Receiver<String>,
     task: PhantomData<T>,
 }
@@ -99,8 +99,12 @@ impl<T: Task> Job<T> {
     /// # Errors
     /// The task's own failure, or [`Failure::Transient`] if no worker can run it.
     pub async fn next(&mut self) -> Result<Update<T::Report>, Failure> {
+        Ok(self.next_with_code().await?)
+    }
+
+    async fn next_with_code(&mut self) -> Result<Update<T::Report>, CodedFailure> {
         let decode = |report: &str| {
-            let unreadable = |error| Failure::Transient(format!("cannot read the worker's report: {error}"));
+            let unreadable = |error| Failure::Transient(format!("cannot read the worker's report: {error}")).into();
             serde_json::from_str(report).map_err(unreadable)
         };
         let running = self.running.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
@@ -119,9 +123,17 @@ impl<T: Task> Job<T> {
     ///
     /// # Errors
     /// As for [`Job::next`].
-    pub async fn finish(mut self) -> Result<T::Report, Failure> {
+    pub async fn finish(self) -> Result<T::Report, Failure> {
+        Ok(self.finish_with_code().await?)
+    }
+
+    /// Like [`Job::finish`], for callers that act on the lack of a worker.
+    ///
+    /// # Errors
+    /// As for [`Job::next`].
+    pub async fn finish_with_code(mut self) -> Result<T::Report, CodedFailure> {
         loop {
-            if let Update::Done(report) = self.next().await? {
+            if let Update::Done(report) = self.next_with_code().await? {
                 return Ok(report);
             }
         }

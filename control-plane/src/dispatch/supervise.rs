@@ -10,8 +10,8 @@ use crate::{
     directory::{AccountWatch, read, rules::cell},
     limits::workers::TICKET_RETRY_PAUSE,
 };
-use bulkhead_model::{AccountId, CellId, NodeId};
-use bulkhead_moves::{Link, Pace, call::Failure, ticket::Grant};
+use bulkhead_model::{AccountId, CellId, NodeId, error_text::ErrorCode};
+use bulkhead_moves::{Link, Pace, call::Failure, response::CodedFailure, ticket::Grant};
 use bulkhead_worker::{
     execute::{Kind, Reporter},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL},
@@ -53,7 +53,7 @@ fn transient(error: impl ToString) -> Failure {
 
 impl Supervisor {
     /// Returns the task's final report.
-    pub async fn run(self: Arc<Self>) -> Result<String, Failure> {
+    pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
         let mut watches = Watches { directory: directory.watch(self.account), workers: connections.subscribe() };
         let mut declined = Declined::new();
@@ -73,12 +73,12 @@ impl Supervisor {
             };
             match (ended, place) {
                 (Ok(report), _) => return Ok(report),
-                (Err(TaskError::Failed(failure)), _) => return Err(failure),
+                (Err(TaskError::Failed(failure)), _) => return Err(failure.into()),
                 (Err(TaskError::Declined(why)), Place::Worker(worker)) => {
                     tracing::info!(account = %self.account, worker = worker.name, why, "a worker declined a job");
                     declined.insert(worker.name.clone(), (worker.id, why));
                 }
-                (Err(TaskError::Declined(why)), _) => return Err(transient(why)),
+                (Err(TaskError::Declined(why)), _) => return Err(transient(why).into()),
             }
         }
     }
@@ -133,7 +133,7 @@ impl Supervisor {
         Ok(Some(cells))
     }
 
-    fn place(&self, route: &Route, watches: &Watches, declined: &Declined) -> Result<Place, Failure> {
+    fn place(&self, route: &Route, watches: &Watches, declined: &Declined) -> Result<Place, CodedFailure> {
         let (Dispatcher { site, directory, .. }, state) = (&self.dispatcher, watches.workers.borrow());
         if let Some(worker) = site.choose(route, &state, declined) {
             return Ok(Place::Worker(worker));
@@ -149,10 +149,13 @@ impl Supervisor {
         if site.allows_built_in(route) {
             return Ok(Place::BuiltIn);
         }
-        Err(transient(match declined.first_key_value() {
-            Some((name, (_, why))) => format!("worker {name} cannot run the job: {why}"),
-            None => format!("{NO_WORKER} ({}); start one there", route.allowed.join(", ")),
-        }))
+        Err(match declined.first_key_value() {
+            Some((name, (_, why))) => transient(format!("worker {name} cannot run the job: {why}")).into(),
+            None => CodedFailure {
+                code: ErrorCode::NoWorker,
+                failure: transient(format!("{NO_WORKER} ({}); start one there", route.allowed.join(", "))),
+            },
+        })
     }
 
     /// Returns when the job must be restarted. Only unattended jobs move to a better worker, because the others are short or would lose work.
@@ -161,7 +164,7 @@ impl Supervisor {
         (route, place): (&Route, &Place),
         watches: &mut Watches,
         declined: &Declined,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CodedFailure> {
         let stays = !self.kind.runs_unattended;
         while self.route()? == *route {
             let is_current = match place {

@@ -8,7 +8,7 @@ use crate::{
     limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS},
 };
 use bulkhead_api::slo::{Breach, Budget, CellSlo};
-use bulkhead_model::{CellId, Timestamp, certification::Slo};
+use bulkhead_model::{CellId, Timestamp, certification::Slo, error_text::ProblemSubject};
 use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,7 +43,8 @@ impl Probed {
                 }
                 (open.to, open.failed, open.slow) = (at, open.failed + failed, open.slow + slow);
                 // A cell that is down explains more than the node or router that was noticed first.
-                let is_of_cell = cause.as_ref().is_some_and(|cause| cause.starts_with("cell "));
+                let is_of_cell =
+                    matches!(cause.as_deref().map(ProblemSubject::from_text), Some(ProblemSubject::Cell(_)));
                 open.cause = open.cause.take().filter(|_| !is_of_cell).or(cause);
             }
         }

@@ -9,6 +9,7 @@ mod blueprint_sizes;
 pub mod certification;
 pub mod comparison;
 pub mod erasure;
+pub mod error_text;
 pub mod fence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

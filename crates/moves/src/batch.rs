@@ -5,9 +5,6 @@ use bulkhead_model::Epoch;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The text of the transient failure of an import whose copy has changed since the page was exported.
-pub const OVERTAKEN: &str = "another transfer has changed the copy";
-
 /// Returns the [`Batch`] after `position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPages {

@@ -8,7 +8,9 @@ use crate::{
     discard::DiscardProof,
     limits::{CHUNK_BYTES_AT_ONCE, CHUNKS_AT_ONCE},
 };
-use bulkhead_model::{AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount, error_text::UNDECODABLE,
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -462,17 +464,10 @@ pub enum Failure {
     Permanent(String),
 }
 
-/// Older builds send this text when they do not know a call, so it must not change.
-const UNREADABLE: &str = "a message of the move cannot be read";
 /// Part of the permanent failure of an import that is too large for a coded cell. The existing copy remains valid.
 pub const NO_RAW_SPACE: &str = "not enough raw space";
 
 impl Failure {
-    /// Whether the node could not decode the call, as when it runs an older build.
-    pub fn is_unreadable(&self) -> bool {
-        matches!(self, Self::Permanent(why) if why.contains(UNREADABLE))
-    }
-
     /// Names the cell that the failure comes from.
     pub fn of(self, cell: &CellId) -> Self {
         match self {
@@ -495,5 +490,6 @@ pub(crate) fn if_sent<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + De
 /// # Errors
 /// When the bytes are no such message, as when they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    postcard::from_bytes(bytes).map_err(|error| Failure::Permanent(format!("{UNREADABLE}: {error}")))
+    postcard::from_bytes(bytes)
+        .map_err(|error| Failure::Permanent(format!("{UNDECODABLE} because it is malformed: {error}")))
 }

@@ -31,14 +31,14 @@ pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Re
 /// When something cannot be read.
 pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Inspection, Failure> {
     let since = pace.clock.now();
-    let inspection = match home.call(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await {
+    let inspection = match home.call_if_known(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await? {
+        Some(inspection) => inspection,
         // Older builds do not report the chunks that they skip, but those are among the lost ones.
-        Err(failure) if failure.is_unreadable() => {
+        None => {
             let (next, bytes) = home.call(&Call::Inspect { from }).await?;
             let skipped = home.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.name)).collect();
             Inspection { next, bytes, skipped }
         }
-        result => result?,
     };
     tokio::time::sleep_until(since + pace.of(inspection.bytes)).await;
     Ok(inspection)

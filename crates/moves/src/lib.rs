@@ -21,6 +21,7 @@ mod pace;
 pub mod presence;
 pub mod replication;
 pub mod rescue;
+pub mod response;
 pub mod series;
 pub mod standby;
 mod state;

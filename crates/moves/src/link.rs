@@ -5,14 +5,15 @@ use crate::{
     call::{self, Call, Chunk, Failure, Status, Terms},
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
+    response::{self, CodedFailure},
     ticket::{EXPELLED_HEADER, PEER_HEADER, PublicKey, Ticket},
 };
-use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLog};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLog, error_text::ErrorCode};
 use bulkhead_service::{
     client::{Client, Endpoints, full},
     fail_point::FailPoint,
 };
-use futures::future::join_all;
+use futures::{TryFutureExt as _, future::join_all};
 use http::{HeaderValue, Method, StatusCode, header::AUTHORIZATION};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -101,28 +102,26 @@ impl Link {
     /// # Errors
     /// The failure of the last node. The same holds for all calls below.
     pub async fn status(&self) -> Result<Status, Failure> {
-        self.on_any_node(&Call::Status, ORDER_TIMEOUT).await
+        Ok(self.on_any_node(&Call::Status, ORDER_TIMEOUT).await?)
     }
 
     pub async fn order(&self, order: Order, terms: Terms) -> Result<Status, Failure> {
-        self.on_any_node(&Call::Order(order, terms), ORDER_TIMEOUT).await
+        Ok(self.on_any_node(&Call::Order(order, terms), ORDER_TIMEOUT).await?)
     }
 
     /// Activates a copy that may lack changes, such as a restored backup or the standby of a lost cell. The cell pauses its lifecycle rules and restarts
     /// its pending key deletions in the same step. A cell with nodes of an older build only activates the copy.
     pub async fn activate_outdated(&self, began: Epoch, epoch: Epoch, terms: Terms) -> Result<Status, Failure> {
-        match self.on_any_node(&Call::ActivateOutdated { began, epoch, terms: terms.clone() }, ORDER_TIMEOUT).await {
-            Err(failure) if failure.is_unreadable() => self.order(Order::Activate { began, epoch }, terms).await,
-            answer => answer,
+        let call = Call::ActivateOutdated { began, epoch, terms: terms.clone() };
+        match if_known(self.on_any_node(&call, ORDER_TIMEOUT).await)? {
+            Some(status) => Ok(status),
+            None => self.order(Order::Activate { began, epoch }, terms).await,
         }
     }
 
-    /// Sends [`Call::BeginReplication`]. Returns 0 for a cell that is too old to accept tickets.
-    pub async fn begin_replication(&self) -> Result<u64, Failure> {
-        match self.on_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await {
-            Err(failure) if failure.is_unreadable() => Ok(0),
-            answer => answer,
-        }
+    /// Sends [`Call::BeginReplication`]. Returns `None` if the node does not know the call, and so has revoked nothing.
+    pub async fn begin_replication(&self) -> Result<Option<u64>, Failure> {
+        if_known(self.on_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await)
     }
 
     /// Reads the chunk of a blob that has this index and length.
@@ -153,26 +152,38 @@ impl Link {
 
     /// Calls one node after the other, each at most once, until one answers.
     pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+        Ok(self.call_with_code(call).await?)
+    }
+
+    /// Like [`Self::call`], for callers that act on the cause of a failure.
+    pub async fn call_with_code<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
         self.on_any_node(call, CALL_TIMEOUT).await
     }
 
+    /// Like [`Self::call`], but returns `None` if the node's build does not have the call.
+    pub async fn call_if_known<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, Failure> {
+        if_known(self.call_with_code(call).await)
+    }
+
     /// Calls the node that answered last, and no other.
-    pub async fn call_again<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+    pub async fn call_again<A: DeserializeOwned>(&self, call: &Call) -> Result<A, CodedFailure> {
         self.send(self.current.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
     }
 
     /// Calls all nodes at once.
     pub async fn call_all<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Vec<Result<A, Failure>> {
-        join_all((0..self.nodes.len()).map(|node| self.send(node, call, patience))).await
+        join_all((0..self.nodes.len()).map(|node| self.send(node, call, patience).err_into())).await
     }
 
-    async fn on_any_node<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Result<A, Failure> {
+    async fn on_any_node<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Result<A, CodedFailure> {
         let (mut node, mut left) = (self.current.load(Ordering::Relaxed), self.nodes.len());
         loop {
             // Set first, so that a node that hangs is passed over even if the caller gives up.
             self.current.store(node.wrapping_add(1), Ordering::Relaxed);
             match self.send(node, call, patience).await {
-                Err(Failure::Transient(_)) if left > 1 => (node, left) = (node.wrapping_add(1), left - 1),
+                Err(CodedFailure { failure: Failure::Transient(_), .. }) if left > 1 => {
+                    (node, left) = (node.wrapping_add(1), left - 1)
+                }
                 answer => {
                     self.current.store(node, Ordering::Relaxed);
                     return answer;
@@ -181,7 +192,7 @@ impl Link {
         }
     }
 
-    async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, patience: Duration) -> Result<A, Failure> {
+    async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, patience: Duration) -> Result<A, CodedFailure> {
         let sent = async {
             let address = node.checked_rem(self.nodes.len()).map(|at| self.nodes[at]);
             let address = address.ok_or_else(|| Failure::Permanent("the cell has no nodes".into()))?;
@@ -189,7 +200,7 @@ impl Link {
                 self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
             let mut request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
             if let Some(ticket) = &self.ticket {
-                request.headers_mut().insert(AUTHORIZATION, ticket.lock().header()?);
+                request.headers_mut().insert(AUTHORIZATION, ticket.lock().header().map_err(Failure::from)?);
             }
             if let Some(PublicKey(peer)) = self.peer {
                 request
@@ -205,16 +216,24 @@ impl Link {
                 FailPoint::WorkerCall.pass();
             }
             match answer.status() {
-                // Not `call::decode`, whose error would tell the caller that the node does not know the call.
-                StatusCode::OK => postcard::from_bytes(answer.body()).unwrap_or_else(|error| {
-                    Err(Failure::Transient(format!("the answer of {address} cannot be decoded: {error}")))
+                StatusCode::OK => response::decode(answer.body()).unwrap_or_else(|error| {
+                    Err(Failure::Transient(format!("the answer of {address} cannot be decoded: {error}")).into())
                 }),
                 StatusCode::NOT_FOUND => {
-                    Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()))
+                    Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()).into())
                 }
-                status => Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(answer.body())))),
+                status => {
+                    Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(answer.body()))).into())
+                }
             }
         };
-        sent.await.map_err(|failure| failure.of(&self.cell))
+        sent.await.map_err(|CodedFailure { code, failure }| CodedFailure { code, failure: failure.of(&self.cell) })
+    }
+}
+
+fn if_known<A>(response: Result<A, CodedFailure>) -> Result<Option<A>, Failure> {
+    match response {
+        Err(CodedFailure { code: ErrorCode::UnknownCall, .. }) => Ok(None),
+        response => Ok(Some(response?)),
     }
 }

@@ -26,13 +26,13 @@ pub async fn sources(cell: &Link) -> Result<Sources, Failure> {
     let mut all = Sources::new();
     loop {
         let after = all.keys().next_back().copied();
-        match cell.call::<Sources>(&Call::ReplicationSources { after }).await {
-            Err(failure) if failure.is_unreadable() => {
+        match cell.call_if_known::<Sources>(&Call::ReplicationSources { after }).await? {
+            None => {
                 let queues: Vec<Queue> = cell.call(&Call::Queues).await?;
                 return Ok(queues.into_iter().map(|queue| (queue.account, BTreeSet::new())).collect());
             }
-            Ok(page) if page.keys().next_back().copied() <= after => return Ok(all),
-            page => all.extend(page?),
+            Some(page) if page.keys().next_back().copied() <= after => return Ok(all),
+            Some(page) => all.extend(page),
         }
     }
 }
@@ -86,5 +86,6 @@ pub async fn deliver(source: &Link, target: &Link, replica: Bytes, pace: &Pace) 
             blob => source.chunk(blob, (index, len)).await,
         }
     };
-    transfer::relay(receipt, (Some(&source.cell), &target), pace, read).await.map(drop)
+    transfer::relay(receipt, (Some(&source.cell), &target), pace, read).await?;
+    Ok(())
 }

@@ -178,5 +178,5 @@ async fn copy((deposed, home): (&Link, &Link), candidate: Candidate, pace: &Pace
         };
         transfer::relay(receipt, (Some(&deposed.cell), &home), pace, read).await
     };
-    copied.await.map(drop).map_err(|failure: Failure| format!("{name}: {failure}"))
+    copied.await.map(drop).map_err(|failure| format!("{name}: {failure}"))
 }

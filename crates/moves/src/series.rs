@@ -29,9 +29,9 @@ impl Series {
     /// # Errors
     /// When the cell does not confirm.
     pub async fn begin(copy: &Link, began: Epoch) -> Result<Self, Failure> {
-        let status = match copy.call(&Call::BeginSeries { began }).await {
-            Err(failure) if failure.is_unreadable() => copy.status().await?,
-            answer => answer?,
+        let status = match copy.call_if_known(&Call::BeginSeries { began }).await? {
+            Some(status) => status,
+            None => copy.status().await?,
         };
         Ok(Self::of(began, &status))
     }

@@ -226,7 +226,7 @@ pub enum TicketError {
     Invalid,
     #[error("the ticket has expired; check that the worker can reach the control plane, and that all clocks are right")]
     Expired,
-    #[error("the ticket was revoked because a newer job has begun")]
+    #[error("{}", bulkhead_model::error_text::TICKET_REVOKED)]
     Revoked,
     #[error("the ticket is for another account")]
     OtherAccount,

@@ -103,7 +103,7 @@ impl UndoCopier {
             transfer::relay(receipt, (Some(&source.cell), target), pace, |blob, chunk| source.chunk(blob.id, chunk))
                 .await
         };
-        imported.await.map_err(|failure| explained(source, failure))?;
+        imported.await.map_err(|failure| explained(source, failure.into()))?;
         let UndoStatus { position, .. } = target.call(&Call::Undo(UndoCall::Status)).await?;
         let has_caught_up = exported.is_last && position == exported.position;
         self.position = Some(position);
@@ -129,11 +129,7 @@ impl UndoCopier {
 
 /// `None` if the cell's build does not know the call.
 async fn status(cell: &Link) -> Result<Option<UndoStatus>, Failure> {
-    match cell.call(&Call::Undo(UndoCall::Status)).await {
-        Ok(status) => Ok(Some(status)),
-        Err(Failure::Permanent(_)) => Ok(None),
-        Err(transient) => Err(transient),
-    }
+    cell.call_if_known(&Call::Undo(UndoCall::Status)).await
 }
 
 fn explained(source: &Link, failure: Failure) -> Failure {

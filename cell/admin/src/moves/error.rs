@@ -3,7 +3,8 @@
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{command::Refusal, format::FormatError, index::SubmitError};
 use bulkhead_cell_ops::{OpError, encryption::KeyError};
-use bulkhead_moves::{call::Failure, ticket::TicketError};
+use bulkhead_model::error_text::{self, ErrorCode};
+use bulkhead_moves::{call::Failure, response::CodedFailure, ticket::TicketError};
 use bulkhead_replica::{ReadError, StoreError};
 use bulkhead_service::env::BlockingError;
 
@@ -28,7 +29,7 @@ pub enum MoveError {
     NoDigest(String),
     #[error("this node is no longer expecting chunks for this page")]
     NoArrival,
-    #[error("{}", bulkhead_moves::batch::OVERTAKEN)]
+    #[error("{}", error_text::OVERTAKEN)]
     Overtaken,
     #[error("{0}")]
     BadChunk(&'static str),
@@ -81,6 +82,19 @@ pub enum MoveError {
     Get(#[from] GetError),
     #[error("cannot store a chunk: {0}")]
     Put(#[from] PutError),
+}
+
+impl From<MoveError> for CodedFailure {
+    fn from(error: MoveError) -> Self {
+        let code = if matches!(error, MoveError::Overtaken) {
+            ErrorCode::Overtaken
+        } else if matches!(error, MoveError::Ticket(TicketError::Revoked)) {
+            ErrorCode::TicketRevoked
+        } else {
+            ErrorCode::Other
+        };
+        Self { code, failure: error.into() }
+    }
 }
 
 impl From<MoveError> for Failure {

@@ -64,8 +64,9 @@ use bulkhead_cell_ops::{NodeContext, streamed::Via};
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     backup::RestoreObject,
-    call::{self, Call, Exported, Failure, Proof, Status},
+    call::{self, Call, Exported, Proof, Status},
     limits::MESSAGE_BYTES_MAX,
+    response::{self, CodedFailure},
     ticket::{PublicKey, TicketError},
 };
 use bulkhead_service::auth::Token;
@@ -134,14 +135,19 @@ impl Moves {
         caller: Option<Extension<tickets::Caller>>,
         body: Bytes,
     ) -> Bytes {
+        let call = match response::decode_call(&body) {
+            Ok(call) => call,
+            Err(failure) => return response::encode::<()>(Err(failure)),
+        };
+
         if let Some(Extension(caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
-            let answer = Box::pin(moves.answer_as_expelled(caller.clone(), account, &body)).await;
+            let answer = Box::pin(moves.answer_as_expelled(caller.clone(), account, call)).await;
             return answer.unwrap_or_else(|error| encode::<()>(Err(error)));
         }
 
-        let admitted = match (call::decode(&body), caller) {
-            (Ok(call), Some(Extension(caller))) => moves.admit(caller, account, call).await,
-            (call, _) => call.map_err(MoveError::from),
+        let admitted = match caller {
+            Some(Extension(caller)) => moves.admit(caller, account, call).await,
+            None => Ok(call),
         };
         match admitted {
             Ok(call) => Box::pin(moves.answer(account, call)).await,
@@ -376,5 +382,5 @@ impl Moves {
 }
 
 fn encode<T: Serialize>(answer: Result<T, MoveError>) -> Bytes {
-    call::encode(&answer.map_err(Failure::from))
+    response::encode(answer.map_err(CodedFailure::from))
 }

@@ -2,10 +2,7 @@
 
 use super::{CellKeeper, StepError};
 use crate::{
-    cells::rules::{
-        replacement::{Action, Seen, VERIFYING},
-        troubles::CANNOT_GO_ON,
-    },
+    cells::rules::replacement::{Action, Seen},
     directory::{DirectoryError, command::Command, read, record::Cell},
     limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
@@ -14,6 +11,7 @@ use bulkhead_api::{CellNode, OperationState, ReplaceStep, Replacement};
 use bulkhead_model::{
     CellId, NodeId,
     api::cell::{Member, NodeStatus, ScrubRequest, Voters},
+    error_text::{CANNOT_GO_ON, VERIFYING},
 };
 use futures::future::join_all;
 

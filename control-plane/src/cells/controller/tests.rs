@@ -2,7 +2,6 @@
 
 use super::CellKeeper;
 use crate::{
-    cells::rules::troubles::CANNOT_GO_ON,
     context::rounds::run_once,
     directory::{command::Command, read, record::Cell},
     limits::FAILED_PASSES_TOLD,
@@ -22,6 +21,7 @@ use bulkhead_hosting::process::{End, Processes};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::cell::{CellUsage, HeldAccount, NodeStatus},
+    error_text::CANNOT_GO_ON,
 };
 use bulkhead_service::http::{self, Options};
 use std::{

@@ -26,9 +26,6 @@ use std::collections::BTreeSet;
 use super::margin::{Gap, is_decodable};
 use crate::limits::CAUGHT_UP_ENTRIES;
 
-/// The beginning of the operation's step during [`Action::WaitForScrub`]. `bulkhead node replace` prints that step.
-pub const VERIFYING: &str = "waits for the other nodes to verify their shards";
-
 /// Whether a replacement may go from one step to another.
 pub fn may_become(from: ReplaceStep, to: ReplaceStep) -> bool {
     match (from, to) {

@@ -1,11 +1,8 @@
 //! Records an error in a cell's operation after several consecutive passes have failed.
 
 use crate::limits::FAILED_PASSES_TOLD;
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, error_text::CANNOT_GO_ON};
 use std::collections::BTreeMap;
-
-/// The beginning of a step that says why an operation does not go on. `bulkhead health` looks for it.
-pub const CANNOT_GO_ON: &str = "cannot go on";
 
 /// Failed passes in a row, by cell.
 #[derive(Debug, Default)]

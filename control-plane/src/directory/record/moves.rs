@@ -2,7 +2,7 @@
 
 use crate::limits::{backups::EPOCHS_SKIPPED, standbys::EPOCHS_SKIPPED_ON_HOLD};
 use bulkhead_api::InSync;
-use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Figures};
+use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Figures, error_text};
 use bulkhead_moves::Move;
 use serde::{Deserialize, Serialize};
 
@@ -69,9 +69,6 @@ pub enum Phase {
     Following,
 }
 
-/// Starts the reason for keeping a copy that only an operator can resolve.
-pub const DECISION_NEEDED: &str = "a decision is needed";
-
 impl CopyRecord {
     pub fn of_standby(began: Epoch, phase: Phase, in_sync: Option<InSync>) -> Self {
         let state = if phase == Phase::Following { CopyState::Following } else { CopyState::Stale };
@@ -87,7 +84,7 @@ impl CopyRecord {
     }
 
     pub fn needs_decision(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|why| why.starts_with(DECISION_NEEDED))
+        self.trouble.as_deref().is_some_and(error_text::needs_decision)
     }
 
     /// The phase of a standby that is wanted.

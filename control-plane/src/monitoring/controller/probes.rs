@@ -24,7 +24,7 @@ use crate::{
     s3::Signer,
 };
 use bulkhead_api::health::{Health, Kind, Problem};
-use bulkhead_model::{CellId, certification::Slo, comparison, probe};
+use bulkhead_model::{CellId, certification::Slo, comparison, error_text::ProblemSubject, probe};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
@@ -272,9 +272,9 @@ fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) 
 
 /// The worst problem that can explain failed or slow probes of a cell.
 fn cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<String> {
-    let is_of_cell = |subject: &str| {
-        let of_node = subject.strip_prefix("node ").and_then(|name| Some(name.rsplit_once('-')?.0));
-        subject.strip_prefix("cell ").or(of_node) == Some(cell.as_str())
+    let is_of_cell = |subject: &str| match ProblemSubject::from_text(subject) {
+        ProblemSubject::Cell(name) | ProblemSubject::Node { cell: name } => name == cell.as_str(),
+        ProblemSubject::Other => false,
     };
     let explains = |problem: &&Problem| match problem.kind {
         Kind::RouterDown => has_failed,

@@ -2,7 +2,7 @@
 
 use super::Found;
 use bulkhead_api::health::{Kind, Severity};
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, error_text::ProblemSubject};
 use std::collections::BTreeSet;
 
 /// A complete copy of an account, to which the account can fail over.
@@ -20,7 +20,8 @@ pub struct Spare {
 /// The cell, if the problem is that it serves no requests.
 pub fn down_cell(one: &Found) -> Option<CellId> {
     let is_down = one.severity == Severity::Outage && matches!(one.kind, Kind::CellDown | Kind::ProbesFail);
-    one.subject.strip_prefix("cell ").filter(|_| is_down)?.parse().ok()
+    let ProblemSubject::Cell(cell) = ProblemSubject::from_text(&one.subject) else { return None };
+    cell.parse().ok().filter(|_| is_down)
 }
 
 /// Adds the command for a failover to the outage of each cell whose accounts have a spare in a working cell.

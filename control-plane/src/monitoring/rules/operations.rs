@@ -2,7 +2,6 @@
 
 use super::{Found, outage, warning};
 use crate::{
-    cells::rules::troubles::CANNOT_GO_ON,
     directory::record::{
         OperationRecord,
         moves::{CopyRecord, MoveRecord},
@@ -11,7 +10,7 @@ use crate::{
     limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
 };
 use bulkhead_api::{OperationKind, OperationState, health::Kind};
-use bulkhead_model::{AccountId, CellId, Timestamp, text};
+use bulkhead_model::{AccountId, CellId, Timestamp, error_text::StepKind, text};
 use bulkhead_moves::{Move, Step};
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
     // A wave may be watched for a day.
     let bake = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
     let patience = OPERATION_STUCK + Duration::from_secs(bake);
-    let (has_failed, has_stopped) = (at.starts_with(CANNOT_GO_ON), last.plus(patience) < now);
+    let (has_failed, has_stopped) = (StepKind::from_text(at) == StepKind::Blocked, last.plus(patience) < now);
     (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
         let minutes = now.0.saturating_sub(last.0) / 60_000;
         let what = if has_failed {
@@ -121,7 +120,7 @@ mod tests {
         let stuck = of_operation(7, &operation(NOW.minus(OPERATION_STUCK * 2)), NOW).expect("it does not move");
         assert!(stuck.what.contains("forming"), "{stuck:?}");
         let mut failing = operation(NOW);
-        failing.steps[0].what = format!("{CANNOT_GO_ON}: no disk");
+        failing.steps[0].what = "cannot go on: no disk".into();
         assert!(of_operation(7, &failing, NOW).is_some_and(|stuck| stuck.what.contains("no disk")));
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 use bulkhead_api::CellNode;
 use bulkhead_hosting::files::{private_dir, replace};
-use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp};
+use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp, error_text};
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -184,7 +184,7 @@ async fn apply(program: &Program, how: &[String]) -> Result<(), TerraformError> 
         program.run(Step::Plan, &[&plan, how].concat()).await?;
         match program.run(Step::Apply, &["-no-color".into(), lock(), "plan".into()]).await {
             Err(TerraformError::Failed { why, .. })
-                if why.contains("plan is stale") && attempts < TERRAFORM_ATTEMPTS => {}
+                if error_text::is_stale_terraform_plan(&why) && attempts < TERRAFORM_ATTEMPTS => {}
             other => return other.map(drop),
         }
     }

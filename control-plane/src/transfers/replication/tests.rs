@@ -3,11 +3,13 @@
 use super::plan::{self, Destinations, Source};
 use crate::cell_client::tickets::Access;
 use axum::{Router, routing::post};
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::{AccountId, CellId, Epoch, error_text::ErrorCode};
 use bulkhead_moves::{
     Link, Pace, Presence, Window,
     call::{self, Call, Failure, Receipt, Status},
     replication::{self, Outcome, Queue, Queued, Settled},
+    response::{self, CodedFailure},
+    ticket::PublicKey,
 };
 use bulkhead_service::{
     Env,
@@ -67,7 +69,7 @@ fn answer(access: &Access, call: Call, settled: &mpsc::Sender<Vec<Settled>>) -> 
         settled.try_send(versions).expect("room");
         ok(())
     } else {
-        call::encode(&call::decode::<u8>(&[]))
+        response::encode::<()>(Err(CodedFailure::unknown_call()))
     }
 }
 
@@ -117,7 +119,36 @@ async fn the_sources_of_an_older_cell_are_found_by_their_queues() {
     )
     .await;
     assert_eq!(replication::sources(&link).await, Ok([(account(), [].into())].into()));
-    assert_eq!(link.begin_replication().await, Ok(0));
+    assert_eq!(link.begin_replication().await, Ok(None));
+}
+
+#[tokio::test]
+async fn job_starts_without_revocation_only_in_a_cell_without_tickets() {
+    let unknown: fn(&Call) -> Bytes = |_| response::encode::<()>(Err(CodedFailure::unknown_call()));
+    let malformed: fn(&Call) -> Bytes = |_| response::encode(response::decode_call(&[]));
+
+    for (script, public_key, expected) in
+        [(unknown, None, Some(0)), (unknown, Some(PublicKey([1; 32])), None), (malformed, None, None)]
+    {
+        let world = crate::testing::World::start().await;
+        world.cell.lock().transfers = Some(script);
+        world.cell.lock().public_key = public_key;
+
+        assert_eq!(super::controller::begin_job(&world.cx, &cell("c1"), account()).await.ok(), expected);
+    }
+}
+
+#[test]
+fn revocation_is_recognised_in_reports_of_older_and_current_workers() {
+    let older = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],
+        "trouble":"cell c1: the ticket was revoked because a newer job has begun"}"#;
+    let current = r#"{"run":1,"completed":0,"failed":0,"postponed":0,"unknown":[],"trouble":"new wording","code":3}"#;
+
+    for json in [older, current] {
+        let report: Replicated = serde_json::from_str(json).expect("a report");
+        assert_eq!(report.error_code(), Some(ErrorCode::TicketRevoked));
+    }
+    assert_eq!(Replicated::default().error_code(), None);
 }
 
 #[test]

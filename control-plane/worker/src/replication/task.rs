@@ -9,10 +9,12 @@ use crate::{
     },
     task::{Run, Task, TaskError},
 };
+use bulkhead_model::error_text::ErrorCode;
 use bulkhead_moves::{
     Link,
     call::{Call, Failure},
     replication::{self, Outcome, Queue, Queued, Settled},
+    response::CodedFailure,
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream, stream::FuturesUnordered};
@@ -51,9 +53,17 @@ pub struct Replicated {
     pub unknown: BTreeSet<String>,
     /// Why the last attempt to list the account's queues failed.
     pub trouble: Option<String>,
+    /// The cause of that failure. Older workers do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<ErrorCode>,
 }
 
 impl Replicated {
+    /// Why the last attempt to list the account's queues failed, if it did.
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        self.code.or_else(|| self.trouble.as_deref().map(ErrorCode::from_text))
+    }
+
     /// The attempts that an `earlier` report did not count, by result.
     pub fn since(&self, earlier: &Self) -> [(&'static str, u64); 3] {
         let new = |now: u64, before| if self.run == earlier.run { now.saturating_sub(before) } else { now };
@@ -141,7 +151,7 @@ impl Replicator {
                 }
                 Some(found) = asking.next() => {
                     self.report_listing(&found, std::mem::take(&mut is_first));
-                    let Ok(mut found): Result<Vec<Queue>, Failure> = found else {
+                    let Ok(mut found): Result<Vec<Queue>, CodedFailure> = found else {
                         waiting.clear();
                         continue;
                     };
@@ -153,17 +163,18 @@ impl Replicator {
                     }
                 }
                 _ = look.tick() => if asking.is_empty() {
-                    asking.push(self.cell().call::<Vec<Queue>>(&Call::Queues).boxed());
+                    asking.push(self.cell().call_with_code::<Vec<Queue>>(&Call::Queues).boxed());
                 }
             }
         }
     }
 
     /// Also reports the first success, which tells the control plane that an idle job works.
-    fn report_listing(&self, found: &Result<Vec<Queue>, Failure>, is_first: bool) {
-        let (trouble, mut report) = (found.as_ref().err().map(Failure::to_string), self.report.lock());
+    fn report_listing(&self, found: &Result<Vec<Queue>, CodedFailure>, is_first: bool) {
+        let (trouble, mut report) = (found.as_ref().err().map(CodedFailure::to_string), self.report.lock());
         if is_first || report.trouble != trouble {
             report.trouble = trouble;
+            report.code = found.as_ref().err().map(|failure| failure.code);
             (self.run.report)(report.clone());
         }
     }

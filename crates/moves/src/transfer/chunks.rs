@@ -3,6 +3,7 @@
 use crate::{
     Link, Pace,
     call::{Blob, Call, Chunk, Failure, Receipt, Status},
+    response::CodedFailure,
 };
 use bulkhead_model::CellId;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,7 +18,7 @@ pub async fn complete<F: Future<Output = Result<Chunk, Failure>>>(
     pace: &Pace,
     read: impl Fn(Blob, (u32, u32)) -> F,
 ) -> Result<Status, Failure> {
-    relay(receipt, (None, target), pace, read).await
+    Ok(relay(receipt, (None, target), pace, read).await?)
 }
 
 /// Like [`complete`], and counts the chunks against the budget of the cell that they come from.
@@ -26,7 +27,7 @@ pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
     (source, target): (Option<&CellId>, &Link),
     pace: &Pace,
     read: impl Fn(Blob, (u32, u32)) -> F,
-) -> Result<Status, Failure> {
+) -> Result<Status, CodedFailure> {
     let (import, blobs) = match receipt {
         Receipt::Imported(status) => return Ok(status),
         Receipt::Needs { import, blobs } => (import, blobs),

@@ -3,11 +3,12 @@
 use super::{Transferred, chunks};
 use crate::{
     Link, Pace, Presence,
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, OVERTAKEN, Stage, Staged},
+    batch::{Batch, ExportPages, ImportPages, ImportedPages, Stage, Staged},
     call::{Blob, Call, Chunk, Exported, Failure, Status},
     limits::{BATCH_PAGES_MAX, BATCHES_PER_RUN, CALL_TIME_TARGET, NODES_LOOK, RUN_TIME},
+    response::CodedFailure,
 };
-use bulkhead_model::Epoch;
+use bulkhead_model::{Epoch, error_text::ErrorCode};
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -152,11 +153,12 @@ impl<'r> Run<'r> {
         let (memory, since) = (pace.window.try_reserve_batch(), self.pace.clock.now());
         let (pages_max, blob_bytes) = (if memory.is_some() { wanted } else { 1 }, pace.window.limit());
         let export = ExportPages { follower: self.target.follower(), position, stored, pages_max, blob_bytes };
-        let batch: Batch = match self.source.call(&Call::ExportPages(export)).await {
+        let batch: Batch = match self.source.call_if_known(&Call::ExportPages(export)).await {
+            Ok(Some(batch)) => batch,
             // An older source would trim its feed up to the position that it exports from.
-            Err(failure) if failure.is_unreadable() => return Ok(None),
+            Ok(None) => return Ok(None),
             // Only an export from the copy's own position can show that the copy is too far behind.
-            batch => batch.map_err(|failure| Failure::Transient(failure.to_string()))?,
+            Err(failure) => return Err(Failure::Transient(failure.to_string())),
         };
         self.note_busy(batch.pages.iter().any(|page| page.is_busy));
         let staged = self.stage(batch).await?;
@@ -174,9 +176,9 @@ impl<'r> Run<'r> {
             let node = self.state.lock().targets.choose();
             let ahead = self.state.lock().ahead.iter().flatten().copied().collect();
             let stage = Call::Stage(Stage { began: self.began, pages: contents(&pages), ahead });
-            match node.call::<Option<Staged>>(&stage).await {
-                Err(failure) if failure.is_unreadable() => self.state.lock().is_target_old = true,
-                answer => staged = answer?.map(|staged| (node, staged)),
+            match node.call_if_known::<Option<Staged>>(&stage).await? {
+                None => self.state.lock().is_target_old = true,
+                Some(answer) => staged = answer.map(|staged| (node, staged)),
             }
         }
         self.state.lock().ahead.push_back(staged.as_ref().map(|(_, staged)| staged.blobs.clone()).unwrap_or_default());
@@ -217,7 +219,7 @@ impl<'r> Run<'r> {
             let ImportedPages { count, receipt } = self.offer(node, &before, contents(rest), staged).await?;
             let read = |blob, chunk| self.read(blob, chunk);
             let (count, status) = match chunks::relay(receipt, (Some(&self.source.cell), node), self.pace, read).await {
-                Err(Failure::Transient(why)) if why.contains(OVERTAKEN) => (0, node.status().await?),
+                Err(CodedFailure { code: ErrorCode::Overtaken, .. }) => (0, node.status().await?),
                 status => (count, status?),
             };
             let expected = count.checked_sub(1).and_then(|last| rest.get(last)).map(|(_, position)| position);
@@ -250,9 +252,9 @@ impl<'r> Run<'r> {
         let (began, step, page) = (self.began, copy.step, pages[0].clone());
         if staged.is_some() || !self.state.lock().is_target_old {
             let import = ImportPages { began, step, position: copy.position.clone(), pages, staged };
-            match node.call::<ImportedPages>(&Call::ImportPages(import)).await {
-                Err(failure) if failure.is_unreadable() => self.state.lock().is_target_old = true,
-                answer => return answer,
+            match node.call_if_known(&Call::ImportPages(import)).await? {
+                None => self.state.lock().is_target_old = true,
+                Some(imported) => return Ok(imported),
             }
         }
         Ok(ImportedPages { count: 1, receipt: node.call(&Call::Import { began, step: step + 1, page }).await? })

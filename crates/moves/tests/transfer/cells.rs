@@ -5,6 +5,7 @@ use bulkhead_moves::{
     Link, Pace, Presence,
     batch::{Batch, ImportedPages, Staged},
     call::{self, Blob, Call, Chunk, Exported, Failure, Receipt, Status},
+    response::{self, CodedFailure},
     transfer::{self, Transferred},
 };
 use bulkhead_service::{
@@ -95,7 +96,7 @@ impl State {
     fn answer(&mut self, node: u16, call: Call) -> Bytes {
         match call {
             Call::ExportPages(_) | Call::Stage(_) | Call::ImportPages(_) if self.old_nodes.contains(&node) => {
-                call::encode(&call::decode::<Call>(&[]))
+                response::encode::<()>(Err(CodedFailure::unknown_call()))
             }
             Call::Status => ok(self.status()),
             Call::Export { position, .. } => ok(self.export(number(&position), number(&position))),

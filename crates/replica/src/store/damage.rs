@@ -2,6 +2,7 @@
 
 use super::{database::failed, files};
 use crate::machine::StoreError;
+use bulkhead_model::error_text;
 use rocksdb::ErrorKind;
 use std::{
     fs, io,
@@ -11,9 +12,9 @@ use std::{
 
 const FILE: &str = "DAMAGED";
 
-/// Whether an error reports corrupt data or a bad sector. RocksDB gives the error number of the latter only as text.
+/// Whether an error reports corrupt data or a bad sector.
 pub(super) fn is_damage(error: &rocksdb::Error) -> bool {
-    let is_bad_sector = error.kind() == ErrorKind::IOError && error.as_ref().ends_with("Input/output error");
+    let is_bad_sector = error.kind() == ErrorKind::IOError && error_text::is_rocksdb_eio(error.as_ref());
     is_bad_sector || error.kind() == ErrorKind::Corruption
 }
 

@@ -8,7 +8,7 @@ use crate::moves::{Moves, encode, error::MoveError, tickets::Caller};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    call::{self, Call, Chunk},
+    call::{Call, Chunk},
     rescue,
     ticket::TicketError,
 };
@@ -19,9 +19,8 @@ impl Moves {
         mut self,
         caller: Caller,
         account: AccountId,
-        body: &[u8],
+        call: Call,
     ) -> Result<Bytes, MoveError> {
-        let call = call::decode(body)?;
         self.cell.index = self.cell.index.of_expelled_node().await?;
 
         Ok(match self.admit(caller, account, call).await? {

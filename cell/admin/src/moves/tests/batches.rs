@@ -3,9 +3,12 @@
 use super::{Cell, FOLLOWER, LARGE, body};
 use bulkhead_cell_index::{keys, testing::account};
 use bulkhead_cell_limits::moves::READ_NOTED_ENTRIES;
-use bulkhead_model::Epoch;
+use bulkhead_model::{
+    Epoch,
+    error_text::{ErrorCode, OVERTAKEN},
+};
 use bulkhead_moves::{
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, OVERTAKEN, Stage, Staged},
+    batch::{Batch, ExportPages, ImportPages, ImportedPages, Stage, Staged},
     call::{Blob, Call, Failure, Receipt, Status},
     discard::DiscardProof,
 };
@@ -94,8 +97,9 @@ async fn a_page_is_refused_by_a_copy_that_was_rebuilt_to_the_same_step() {
     target.begin_copy(&source).await;
     target.catch_up(&source).await;
     assert_eq!(target.status().await.step, before.step);
-    let committed = target.call::<Status>(Call::Commit { import: waiting }).await;
-    assert_eq!(committed, Err(Failure::Transient(OVERTAKEN.into())));
+    let committed = Box::pin(target.moves.answer(super::account(1), Call::Commit { import: waiting })).await;
+    let overtaken = Err::<Status, _>(Failure::Transient(OVERTAKEN.into()));
+    assert_eq!(bulkhead_moves::call::decode(&committed), Ok((overtaken, ErrorCode::Overtaken)));
     assert_eq!(import(&target, &before, &pages, None).await.count, 0);
     assert_eq!(source.digests().await.difference(&target.digests().await), None);
 }

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     replication::Destination,
     residence::{MoveCommand, PrivateKey},
 };
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp};
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, error_text::ErrorCode};
 use bulkhead_moves::{
     Link, Order,
     backup::{BackupKey, BackupPage},
@@ -233,6 +233,7 @@ async fn a_new_replication_job_revokes_the_earlier_tickets_of_its_account() {
         Call::ReadChunk { blob: blob.into(), index: 0, len: 100 },
     ] {
         assert_refused(&old, &call, TicketError::Revoked).await;
+        assert_eq!(old.call_with_code::<()>(&call).await.map_err(|coded| coded.code), Err(ErrorCode::TicketRevoked));
     }
     let other = cell.worker(2, Grant::SendReplicas { job: 0 }, None).await;
     assert_eq!(other.call(&Call::Queues).await, Ok(Vec::<Queue>::new()));

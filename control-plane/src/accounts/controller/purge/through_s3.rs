@@ -10,7 +10,7 @@ use crate::{
     s3::Signer,
     secrets,
 };
-use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey, text};
+use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey, error_text, text};
 use futures::stream::{self, StreamExt as _};
 use http::{Method, StatusCode};
 
@@ -129,7 +129,7 @@ fn versions(listing: &str) -> Vec<(String, String)> {
 /// The message of an answer that refuses a deletion because of object lock. Its code is that of a wrong key.
 fn lock(status: StatusCode, body: &str) -> Option<String> {
     let message = values(body, "Message").into_iter().next().filter(|_| status == StatusCode::FORBIDDEN);
-    message.filter(|message| message.contains("protected by object lock"))
+    message.filter(|message| error_text::is_object_lock(message))
 }
 
 /// Converts a URL-encoded key of a listing to its form in a request path.

@@ -13,7 +13,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError, read,
-        record::moves::{CopyState, DECISION_NEEDED, Phase, Purpose},
+        record::moves::{CopyState, Phase, Purpose},
         rules::cell,
     },
     http::error,
@@ -21,6 +21,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::cell::AccountLocks,
+    error_text::DECISION_NEEDED,
     restrictions::{Restrictions, Subject},
 };
 use bulkhead_moves::{

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use bulkhead_api::BackupTarget;
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, error_text::ErrorCode};
 use bulkhead_moves::{
     Link,
     call::Call,
@@ -193,10 +193,15 @@ impl Repair<'_> {
         self.search(Some(source), None).await?;
         for chunk in &self.lost {
             let Some(name) = chunk.name.clone() else { continue };
-            let is_intact = match source.call::<bool>(&Call::Damage(DamageCall::Has(name))).await {
+            let is_intact = match source.call_with_code::<bool>(&Call::Damage(DamageCall::Has(name))).await {
                 // No worker can call such an old cell, so the leader has searched it.
-                Err(failure) if failure.is_unreadable() && !self.cx.cells.accepts_tickets(&source.cell).await? => false,
-                answer => answer.map_err(unavailable)?,
+                Err(failure)
+                    if failure.code == ErrorCode::UnknownCall
+                        && !self.cx.cells.accepts_tickets(&source.cell).await? =>
+                {
+                    false
+                }
+                answer => answer.map_err(|coded| unavailable(coded.failure))?,
             };
             if is_intact {
                 let why = format!("cell {} has an intact chunk that the transfer worker did not copy", source.cell);
@@ -229,6 +234,7 @@ mod tests {
     use bulkhead_moves::{
         call::{self, Chunk, Failure},
         damage::ChunkName,
+        response::CodedFailure,
         ticket::PublicKey,
     };
     use bytes::Bytes;
@@ -277,6 +283,8 @@ mod tests {
         };
         assert!(!is_confirmed(garbled).await);
         let is_old = public_key.is_none();
-        assert_eq!(is_confirmed(|call| answer(call, &call::decode(&[]))).await, is_old, "the call is unknown");
+        let unknown = |call: &Call| answer(call, &Err(CodedFailure::unknown_call().into()));
+        assert_eq!(is_confirmed(unknown).await, is_old, "the call is unknown");
+        assert!(!is_confirmed(|call| answer(call, &call::decode(&[]))).await, "the call is malformed");
     }
 }

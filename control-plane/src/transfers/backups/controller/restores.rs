@@ -36,7 +36,7 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupRestore, RestoreOutcome, Restored};
-use bulkhead_model::{AccountId, Epoch};
+use bulkhead_model::{AccountId, Epoch, error_text::ErrorCode};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Holdings, Proof, Status, Terms},
@@ -201,8 +201,10 @@ async fn read_backup(
     let read = read.await;
     let is_suspect = match &read {
         Err(BackupError::Damaged { .. }) => true,
-        // The builds of the worker and the cell do not match.
-        Err(BackupError::Refused(why)) if Failure::Permanent(why.clone()).is_unreadable() => transfer.has_found_damage,
+        // The builds of the worker and the cell do not match. A worker's `BackupError` has no field for the code.
+        Err(BackupError::Refused(why)) if ErrorCode::from_text(why) == ErrorCode::UnknownCall => {
+            transfer.has_found_damage
+        }
         // A full backup would skip the same chunks. The next backup checks whether they have returned.
         Err(BackupError::Refused(_)) if outcome.left_out > 0 && !chain.skipped().is_empty() => {
             transfer.has_found_damage
@@ -372,14 +374,15 @@ async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
     loop {
         let started_at = cx.env.clock.now();
-        let (next, bytes): (Option<_>, u64) = match link.call(&Call::Damage(DamageCall::Verify { from })).await {
-            Err(failure) if failure.is_unreadable() => {
+        let call = Call::Damage(DamageCall::Verify { from });
+        let (next, bytes): (Option<_>, u64) = match link.call_with_code(&call).await {
+            Err(failure) if failure.code == ErrorCode::UnknownCall => {
                 let cell = &link.cell;
                 return Err(BackupError::Refused(format!(
                     "upgrade cell {cell}, which cannot decrypt objects in a drill: {failure}"
                 )));
             }
-            result => result?,
+            result => result.map_err(Failure::from)?,
         };
         if next.is_none() {
             return Ok(());

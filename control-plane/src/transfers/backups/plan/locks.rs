@@ -26,9 +26,9 @@ pub(super) async fn check(cx: &Context, id: AccountId, what: &Restored) -> Resul
     let link = cx.cells.link(&cell, id).await?;
     let link = link.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))?;
 
-    match link.call::<()>(&Call::Locks(LockCall::Check { bucket: into.clone() })).await {
-        Ok(()) => Ok(()),
-        Err(failure) if failure.is_unreadable() => {
+    match link.call_if_known::<()>(&Call::Locks(LockCall::Check { bucket: into.clone() })).await {
+        Ok(Some(())) => Ok(()),
+        Ok(None) => {
             Err(Failure::conflict(format!("cannot restore locks, because cell {cell} runs an older build; upgrade it")))
         }
         Err(call::Failure::Permanent(why)) => Err(Failure::conflict(format!("cannot restore locks: {why}"))),

@@ -9,13 +9,16 @@ use crate::{
     context::{Context, workers::Failures},
     directory::{
         DirectoryError, read,
-        record::moves::{CopyRecord, CopyState, DECISION_NEEDED},
+        record::moves::{CopyRecord, CopyState},
     },
     dispatch::Job,
     limits::COPY_EXPIRY_LOOK,
     transfers::moves::{command::MoveCommand, plan::propose},
 };
-use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    error_text::{self, DECISION_NEEDED},
+};
 use bulkhead_moves::{
     Link,
     call::{self, Call, Failure},
@@ -112,7 +115,7 @@ pub(super) async fn keep(
                 note(CopyState::Stale, Some(why)).await?;
             }
             Err(failure) => {
-                let is_due = failures.persist(&cx.env.clock) || failure.to_string().starts_with(DECISION_NEEDED);
+                let is_due = failures.persist(&cx.env.clock) || error_text::needs_decision(&failure.to_string());
                 if is_due && seen.record.trouble != Some(failure.to_string()) {
                     tracing::warn!(%account, %cell, %failure, "could not update or delete a kept copy");
                     note(seen.record.state, Some(failure.to_string())).await?;

@@ -7,10 +7,10 @@ use crate::{
     accounts::plan::lost_changes,
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, read, record::moves::DECISION_NEEDED},
+    directory::{DirectoryError, read},
     transfers::moves::plan::pace,
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, error_text::DECISION_NEEDED};
 use bulkhead_moves::{
     Link, Presence,
     call::Failure,

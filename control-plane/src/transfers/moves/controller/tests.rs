@@ -8,6 +8,7 @@ use bulkhead_moves::{
     call::{self, Call, Digest, Failure, Proof, Status},
     copier::{CopyAccount, Progress, Stage},
     limits::FENCES_MAX,
+    response,
     undo::{UndoCall, UndoStatus},
 };
 use bytes::Bytes;
@@ -70,9 +71,9 @@ fn with_incomplete_undo_log(call: &Call) -> Bytes {
 }
 
 /// Returns the step after a cutover attempt.
-async fn cut_over(stage: Stage, retreats: u64) -> Step {
+async fn cut_over(script: fn(&Call) -> Bytes, stage: Stage, retreats: u64) -> Step {
     let world = World::start().await;
-    world.cell.lock().transfers = Some(with_incomplete_undo_log);
+    world.cell.lock().transfers = Some(script);
     let (cell, account): (CellId, _) =
         ("c1".parse().expect("a label"), AccountId::new(AccountId::FIRST).expect("in range"));
     let link = world.cx.cells.link(&cell, account).await.expect("known");
@@ -84,12 +85,26 @@ async fn cut_over(stage: Stage, retreats: u64) -> Step {
 
 #[tokio::test]
 async fn the_death_of_a_worker_inside_the_fence_only_aborts_the_attempt() {
-    assert_eq!(cut_over(Stage::Ready, 0).await, Step::Resuming { gives_up: None });
+    assert_eq!(cut_over(with_incomplete_undo_log, Stage::Ready, 0).await, Step::Resuming { gives_up: None });
 }
 
 #[tokio::test]
 async fn the_leader_checks_the_undo_log_itself() {
     // Only the last attempt records its reason.
-    let step = cut_over(Stage::Complete, FENCES_MAX - 1).await;
+    let step = cut_over(with_incomplete_undo_log, Stage::Complete, FENCES_MAX - 1).await;
     assert!(matches!(&step, Step::Resuming { gives_up: Some(why) } if why.contains("undo log")), "{step:?}");
+}
+
+#[tokio::test]
+async fn decoding_failure_does_not_skip_the_check_of_the_undo_log() {
+    let script = |call: &Call| {
+        if *call == Call::Undo(UndoCall::Status) {
+            response::encode(response::decode_call(&[]))
+        } else {
+            with_incomplete_undo_log(call)
+        }
+    };
+
+    let step = cut_over(script, Stage::Complete, FENCES_MAX - 1).await;
+    assert!(matches!(&step, Step::Resuming { gives_up: Some(why) } if why.contains("malformed")), "{step:?}");
 }

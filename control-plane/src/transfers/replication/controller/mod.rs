@@ -12,12 +12,11 @@ use crate::{
     directory::{DirectoryError, changes::Tracker, keys, read, rules::cell},
     dispatch::Update,
 };
-use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas};
+use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas, error_text::ErrorCode};
 use bulkhead_moves::{
     Link,
     call::Failure,
     replication::{self, Sources},
-    ticket::TicketError,
 };
 use bulkhead_worker::{
     limits::standbys::{QUEUES_LOOK, UNLISTED_DESTINATIONS_MAX},
@@ -31,6 +30,9 @@ use futures::{
 use stalls::{JobHealth, RecordStalls, Stalls};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
+
+/// The job number in a cell that is too old to accept tickets, and so has none to revoke.
+const JOB_WITHOUT_TICKETS: u64 = 0;
 
 /// The controller of replication. No cell waits for another.
 struct Replicators {
@@ -134,7 +136,7 @@ async fn one_account(
         let attempt = async {
             // A leader without a quorum could not replace the job that it revokes.
             cx.directory.view().await.map_err(transient)?;
-            let job = cx.cells.paired_link(cell, account, None).await?.begin_replication().await?;
+            let job = begin_job(cx, cell, account).await?;
             // A deposed leader must not use the new number with its outdated directory.
             cx.directory.view().await.map_err(transient)?;
             let source = Source { cell, account, job };
@@ -158,6 +160,19 @@ async fn one_account(
             }
         }
     }
+}
+
+/// Revokes the tickets of the account's earlier jobs, and returns the number of the new job.
+pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -> Result<u64, Failure> {
+    if let Some(job) = cx.cells.paired_link(cell, account, None).await?.begin_replication().await? {
+        return Ok(job);
+    }
+
+    if cx.cells.accepts_tickets(cell).await.map_err(|error| Failure::Transient(error.to_string()))? {
+        let reason = "a node cannot revoke the tickets of earlier replication jobs; upgrade the cell's nodes";
+        return Err(Failure::Transient(reason.into()).of(cell));
+    }
+    Ok(JOB_WITHOUT_TICKETS)
 }
 
 /// Has the source queue the versions whose replicas may be lost. It skips losses that it has handled before.
@@ -249,7 +264,7 @@ async fn supervise(
         counted = report;
         health.note(counted.trouble.as_deref());
         // A call that timed out, or one from a deposed leader, has reached the cell late.
-        if counted.trouble.as_ref().is_some_and(|why| why.contains(&TicketError::Revoked.to_string())) {
+        if counted.error_code() == Some(ErrorCode::TicketRevoked) {
             cx.env.clock.pause(QUEUES_LOOK).await;
             break;
         }

@@ -15,12 +15,12 @@ use crate::{
         extract::{Body, Id},
     },
     limits::standbys::ABANDONED_MAX,
-    transfers::standbys::plan::{CANNOT_BE_COPIED, LastFailover},
+    transfers::standbys::plan::LastFailover,
 };
 use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept};
-use bulkhead_model::{AccountId, api::cell::NodeStatus, restrictions::Subject};
+use bulkhead_model::{AccountId, api::cell::NodeStatus, error_text, restrictions::Subject};
 use bulkhead_moves::{
     Order, Presence,
     call::{self, Chunk, Terms},
@@ -107,7 +107,7 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     let (account, mut versions) = (home.account, Vec::new());
     let deposed = awaited(&cx.directory.view().await?, account)?;
     // With any other reason, some versions can still be copied.
-    let has_failed = |one: &AwaitedCell| one.why.as_ref().is_some_and(|why| why.contains(CANNOT_BE_COPIED));
+    let has_failed = |one: &AwaitedCell| one.why.as_deref().is_some_and(error_text::has_uncopyable_writes);
     let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(has_failed) else {
         return Err(Failure::conflict(format!(
             "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}; if \

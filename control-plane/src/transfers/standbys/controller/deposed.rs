@@ -22,15 +22,21 @@ use crate::{
         moves::controller::{discards, jobs},
         standbys::{
             command::StandbyCommand,
-            plan::{CANNOT_BE_COPIED, LastFailover},
+            plan::LastFailover,
         },
     },
 };
-use bulkhead_model::{AccountId, api::cell::AccountLocks, text};
+use bulkhead_model::{
+    AccountId,
+    api::cell::AccountLocks,
+    error_text::{CANNOT_BE_COPIED, ErrorCode},
+    text,
+};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
     rescue::{Candidate, Rescue},
+    response::CodedFailure,
     ticket::Grant,
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -180,11 +186,11 @@ pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure
         Ok(Some((count, first))) => {
             format!("{} {CANNOT_BE_COPIED}; the first is {first}", text::count(count, "unsent write"))
         }
-        Err(Failure::Permanent(why)) => {
+        Err(CodedFailure { failure: Failure::Permanent(why), .. }) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {why}")
         }
-        Err(Failure::Transient(why)) if why.starts_with(crate::dispatch::NO_WORKER) => why,
-        Err(silent @ Failure::Transient(_)) => return Err(silent),
+        Err(CodedFailure { code: ErrorCode::NoWorker, failure }) => failure.to_string(),
+        Err(CodedFailure { failure, .. }) => return Err(failure),
     };
     // This replaces the reason from the time when the cell was down.
     let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient)?;
@@ -201,7 +207,7 @@ pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure
 /// Returns how many writes could not be copied and why the first one failed, if any did.
 ///
 /// Each page is confirmed before the next one, because nodes remember only a limited number of consumed messages.
-pub async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, Failure> {
+pub async fn copy_all(cx: &Context, mut pass: Rescue<'_>) -> Result<Option<(u64, String)>, CodedFailure> {
     let mut failed = None;
     loop {
         let task = CopyUnsent { search: pass.search.clone(), failed_over: pass.failed_over };
@@ -219,7 +225,7 @@ async fn copy_page(
     pass: &Rescue<'_>,
     task: CopyUnsent,
     mut lacking: Vec<Candidate>,
-) -> Result<Option<(u64, String)>, Failure> {
+) -> Result<Option<(u64, String)>, CodedFailure> {
     let (account, home) = (pass.home.account, &pass.home.cell);
     for _ in 0..RESCUE_PAGE_TRIES {
         if lacking.is_empty() {
@@ -227,7 +233,7 @@ async fn copy_page(
         }
         let send = pass.deposed.expelled_node().map_or(Grant::SendUnsent, |node| Grant::SendExpelled { node });
         let grants = [(&pass.deposed.cell, send), (home, Grant::ReceiveUnsent)];
-        lacking = match jobs::between(cx, account, grants, task.clone()).finish().await? {
+        lacking = match jobs::between(cx, account, grants, task.clone()).finish_with_code().await? {
             UnsentReport::Complete => pass.unconfirmed(lacking).await?,
             UnsentReport::Incomplete { count, first } => return Ok(Some((count, first))),
         };

@@ -19,10 +19,6 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-/// Occurs in the trouble of a deposed cell once every one of its unsent writes has been tried. Records have no other
-/// field for this.
-pub const CANNOT_BE_COPIED: &str = "cannot be copied";
-
 /// The directory's information about the failover that removed an account from a cell.
 pub struct LastFailover {
     pub record: Option<FailoverRecord>,

@@ -101,13 +101,10 @@ impl Repair {
     async fn ancestors(&self) -> Result<Vec<Ancestor>, BackupError> {
         let mut ancestors = Vec::new();
         for &LostChunk { id, .. } in &self.lost {
-            match self.link.call::<Vec<Vec<ChunkName>>>(&Call::Damage(DamageCall::Ancestors { id })).await {
-                // Older builds do not record ancestors.
-                Err(failure) if failure.is_unreadable() => break,
-                found => {
-                    ancestors.extend(found?.into_iter().filter(|names| !names.is_empty()).map(|names| (id, names)));
-                }
-            }
+            let call = Call::Damage(DamageCall::Ancestors { id });
+            // Older builds do not record ancestors.
+            let Some(found) = self.link.call_if_known::<Vec<Vec<ChunkName>>>(&call).await? else { break };
+            ancestors.extend(found.into_iter().filter(|names| !names.is_empty()).map(|names| (id, names)));
         }
         Ok(ancestors)
     }

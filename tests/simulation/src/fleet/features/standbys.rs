@@ -13,7 +13,7 @@ use crate::fleet::{
 };
 use async_trait::async_trait;
 use bulkhead_api::{Moves, Standby, StandbyState};
-use bulkhead_control_plane::directory::record::moves::DECISION_NEEDED;
+use bulkhead_model::error_text::DECISION_NEEDED;
 use serde_json::Value;
 
 pub struct Standbys;

@@ -57,7 +57,7 @@ async fn other_revocations(fleet: &Fleet) {
     let (id, home) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await);
     let nodes: Vec<_> = fleet.shape.nodes(home).into_iter().map(admin).collect();
     let link = Link::new(format!("c{home}").parse().expect("a label"), id, Client::new(Some(&token()), None), &nodes);
-    link.begin_replication().await.expect("the cell is up");
+    link.begin_replication().await.expect("the cell is up").expect("the cell knows the call");
     expect_replicated(fleet).await;
     assert_eq!(region(home), region(fleet.home(DESTINATION).await));
     let mut revoked = fleet.traffic.trap(id, |sent| sent.name == "BeginReplication");

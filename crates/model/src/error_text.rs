@@ -1,0 +1,263 @@
+//! Translates error and status texts to codes. No other product code may branch on wording.
+//!
+//! A text needs translating if it comes from an older build, from a released record that has no field for a code, or
+//! from another program. Older builds match the constants here too, so they must not change.
+
+use serde::{Deserialize, Serialize};
+
+/// Starts every decoding failure of a transfer message. Older builds take any such failure for an unknown call.
+pub const UNDECODABLE: &str = "a message of the move cannot be read";
+/// A node's response to a transfer call that it does not know.
+///
+/// The second half is postcard's error for an unknown enum variant. Older builds also send this text for a call with an
+/// invalid value, but not for a truncated call.
+pub const UNKNOWN_CALL: &str = "a message of the move cannot be read: Serde Deserialization Error";
+/// The text of [`ErrorCode::Overtaken`].
+pub const OVERTAKEN: &str = "another transfer has changed the copy";
+/// The text of [`ErrorCode::TicketRevoked`].
+pub const TICKET_REVOKED: &str = "the ticket was revoked because a newer job has begun";
+
+/// The cause of a failed transfer, for the causes that a caller acts on. The numbers are sent between processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u8", into = "u8")]
+pub enum ErrorCode {
+    /// Also stands for the codes of newer builds.
+    Other = 0,
+    /// The node's build does not have this call.
+    UnknownCall = 1,
+    /// The copy has changed since the page was exported.
+    Overtaken = 2,
+    TicketRevoked = 3,
+    /// No transfer worker runs in the account's allowed regions.
+    NoWorker = 4,
+}
+
+impl ErrorCode {
+    /// Translates a failure that arrived without a code. Its text may have a prefix, such as the name of the cell.
+    pub fn from_text(text: &str) -> Self {
+        let codes =
+            [(UNKNOWN_CALL, Self::UnknownCall), (OVERTAKEN, Self::Overtaken), (TICKET_REVOKED, Self::TicketRevoked)];
+        codes.into_iter().find(|(suffix, _)| text.ends_with(suffix)).map_or(Self::Other, |(_, code)| code)
+    }
+}
+
+impl From<u8> for ErrorCode {
+    fn from(number: u8) -> Self {
+        match number {
+            1 => Self::UnknownCall,
+            2 => Self::Overtaken,
+            3 => Self::TicketRevoked,
+            4 => Self::NoWorker,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl From<ErrorCode> for u8 {
+    fn from(code: ErrorCode) -> Self {
+        code as Self
+    }
+}
+
+/// Starts the reason for keeping a copy that only an operator can resolve.
+pub const DECISION_NEEDED: &str = "a decision is needed";
+/// Occurs in the reason for keeping a deposed cell's copy once every one of its unsent writes has been tried.
+pub const CANNOT_BE_COPIED: &str = "cannot be copied";
+
+/// Whether the reason in a copy's record asks for an operator's decision.
+pub fn needs_decision(reason: &str) -> bool {
+    reason.starts_with(DECISION_NEEDED)
+}
+
+/// Whether the reason in a copy's record says that the remaining unsent writes cannot be copied.
+pub fn has_uncopyable_writes(reason: &str) -> bool {
+    reason.contains(CANNOT_BE_COPIED)
+}
+
+/// Starts a step of the kind [`StepKind::Blocked`].
+pub const CANNOT_GO_ON: &str = "cannot go on";
+/// Starts a step of the kind [`StepKind::Verifying`].
+pub const VERIFYING: &str = "waits for the other nodes to verify their shards";
+
+/// The kind of a step in an operation's record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StepKind {
+    /// The step says why the operation cannot continue.
+    Blocked,
+    /// A node replacement is waiting for the verification of shards.
+    Verifying,
+    Other,
+}
+
+impl StepKind {
+    pub fn from_text(text: &str) -> Self {
+        if text.starts_with(CANNOT_GO_ON) {
+            Self::Blocked
+        } else if text.starts_with(VERIFYING) {
+            Self::Verifying
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// The kind of an unsent change in a failover's record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// The current version of an object was written or deleted.
+    Object,
+    EncryptionKeyWritten,
+    MessageWritten,
+    Other,
+}
+
+impl ChangeKind {
+    pub fn from_text(text: &str) -> Self {
+        match text {
+            "object written" | "object deleted" => Self::Object,
+            "encryption key written" => Self::EncryptionKeyWritten,
+            "message written" => Self::MessageWritten,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The subject of a health problem. The recorded cause of a breach begins with one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProblemSubject<'a> {
+    Cell(&'a str),
+    Node { cell: &'a str },
+    Other,
+}
+
+impl<'a> ProblemSubject<'a> {
+    /// Directory replicas call this in `apply`, so the result for a given text must not change.
+    pub fn from_text(text: &'a str) -> Self {
+        match text.split_once(' ') {
+            Some(("cell", cell)) => Self::Cell(cell),
+            Some(("node", name)) => name.rsplit_once('-').map_or(Self::Other, |(cell, _)| Self::Node { cell }),
+            Some(_) | None => Self::Other,
+        }
+    }
+}
+
+/// Splits an API error of the form "FIELD is PROBLEM" into the field and the problem.
+pub fn invalid_field(message: &str) -> Option<(&str, &str)> {
+    message.split_once(" is ").filter(|(field, _)| !field.contains(' '))
+}
+
+/// Whether the message of an S3 `AccessDenied` error reports an object lock. S3 has no separate code for that.
+pub fn is_object_lock(message: &str) -> bool {
+    message.contains("protected by object lock")
+}
+
+/// Whether `terraform apply` failed because another run changed the state. Its exit code is 1 for every error.
+pub fn is_stale_terraform_plan(output: &str) -> bool {
+    output.contains("plan is stale")
+}
+
+/// Whether an I/O error of RocksDB is `EIO`. RocksDB gives the error number only as text.
+pub fn is_rocksdb_eio(message: &str) -> bool {
+    message.ends_with("Input/output error")
+}
+
+// The tests spell out the texts of released builds, so that they fail if a constant changes.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_of_older_builds_are_translated() {
+        for (text, code) in [
+            ("a message of the move cannot be read: Serde Deserialization Error", ErrorCode::UnknownCall),
+            ("another transfer has changed the copy", ErrorCode::Overtaken),
+            ("cell c1: the ticket was revoked because a newer job has begun", ErrorCode::TicketRevoked),
+            ("a message of the move cannot be read: Hit the end of buffer, expected more data", ErrorCode::Other),
+            ("bucket/another transfer has changed the copy: cannot decrypt the object's chunks", ErrorCode::Other),
+            ("", ErrorCode::Other),
+        ] {
+            assert_eq!(ErrorCode::from_text(text), code, "{text}");
+        }
+    }
+
+    #[test]
+    fn decoding_failures_keep_the_text_that_older_builds_match() {
+        assert_eq!(UNDECODABLE, "a message of the move cannot be read");
+        assert!(UNKNOWN_CALL.starts_with(UNDECODABLE));
+    }
+
+    #[test]
+    fn codes_keep_their_numbers_and_unknown_numbers_mean_other() {
+        use ErrorCode::{NoWorker, Other, Overtaken, TicketRevoked, UnknownCall};
+
+        for (number, code) in (0..).zip([Other, UnknownCall, Overtaken, TicketRevoked, NoWorker]) {
+            assert_eq!(u8::from(code), number);
+            assert_eq!(ErrorCode::from(number), code);
+        }
+        assert_eq!(ErrorCode::from(200), Other);
+    }
+
+    #[test]
+    fn reasons_in_copy_records_are_translated() {
+        assert!(needs_decision("a decision is needed: no cell serves the account"));
+        assert!(!needs_decision("cell c1: no connection"));
+
+        assert!(has_uncopyable_writes("2 unsent writes cannot be copied; the first is bucket/key"));
+        assert!(!has_uncopyable_writes("cannot search for unsent versions"));
+    }
+
+    #[test]
+    fn operation_steps_are_translated() {
+        for (text, kind) in [
+            ("cannot go on (will retry): no disk", StepKind::Blocked),
+            ("waits for the other nodes to verify their shards (see the jobs)", StepKind::Verifying),
+            ("resumed", StepKind::Other),
+        ] {
+            assert_eq!(StepKind::from_text(text), kind, "{text}");
+        }
+    }
+
+    #[test]
+    fn unsent_changes_are_translated() {
+        for (text, kind) in [
+            ("object written", ChangeKind::Object),
+            ("object deleted", ChangeKind::Object),
+            ("encryption key written", ChangeKind::EncryptionKeyWritten),
+            ("message written", ChangeKind::MessageWritten),
+            ("message received", ChangeKind::Other),
+            ("version written", ChangeKind::Other),
+        ] {
+            assert_eq!(ChangeKind::from_text(text), kind, "{text}");
+        }
+    }
+
+    #[test]
+    fn problem_subjects_are_translated() {
+        for (text, subject) in [
+            ("cell eu-1", ProblemSubject::Cell("eu-1")),
+            ("node eu-1-3", ProblemSubject::Node { cell: "eu-1" }),
+            ("node 3", ProblemSubject::Other),
+            ("router 192.0.2.1:9000", ProblemSubject::Other),
+        ] {
+            assert_eq!(ProblemSubject::from_text(text), subject, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_single_word_is_an_invalid_field() {
+        assert_eq!(invalid_field("quota.bytes is too large"), Some(("quota.bytes", "too large")));
+        assert_eq!(invalid_field("the quota is too large"), None);
+    }
+
+    #[test]
+    fn errors_of_other_programs_are_translated() {
+        assert!(is_object_lock("Access Denied because object protected by object lock: this version is kept."));
+        assert!(!is_object_lock("Access Denied"));
+
+        assert!(is_stale_terraform_plan("Error: Saved plan is stale / The given plan file can no longer be applied"));
+        assert!(!is_stale_terraform_plan("Error: Error acquiring the state lock"));
+
+        assert!(is_rocksdb_eio("IO error: While pread offset 0 len 53: 000009.sst: Input/output error"));
+        assert!(!is_rocksdb_eio("IO error: While appending to file: 000009.sst: No space left on device"));
+    }
+}
