@@ -316,10 +316,8 @@ async fn show(api: &Connection, account: &Account, json: bool) -> Result<Output,
 
 /// The reservation flags are `--reserve-bytes` and so on in `account create`, but have no prefix in `account reserve`.
 fn with_reserve_flag(error: CliError) -> CliError {
-    if let CliError::Refused(why) = &error
-        && let Some(rest) = why.strip_prefix("--reserve-")
-    {
-        return CliError::Refused(format!("--{rest}"));
+    if let CliError::Refused(why) = &error {
+        return CliError::Refused(why.replace("--reserve-", "--"));
     }
     error
 }

@@ -20,7 +20,7 @@ pub async fn objects(
 ) -> Result<Vec<DamagedObject>, CliError> {
     match api.call(backups::DAMAGED_OBJECTS).await {
         // A control plane without the route skips no objects.
-        Err(CliError::Refused(why)) if why.starts_with("there is no such resource") => Ok(Vec::new()),
+        Err(CliError::Refused(_)) if !api.offers(&backups::DAMAGED_OBJECTS.call).await? => Ok(Vec::new()),
         all => Ok(all?.into_iter().filter(|object| !object.is_deleted && is_wanted(object)).collect()),
     }
 }

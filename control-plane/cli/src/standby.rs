@@ -232,7 +232,6 @@ pub struct FailOver {
 const ISOLATED_CELL: &str = "If the old cell is only disconnected, stop the routers and workers that can still reach it. \
     Unless every account has an up-to-date standby, also stop the cell's nodes or block their endpoint \
     ports. Otherwise clients there can still read and write the old data.\n";
-const UNDER_WAY: &str = "under way";
 
 /// The result of one account's failover.
 #[derive(Serialize)]
@@ -242,6 +241,8 @@ struct Switched {
     to: Option<CellId>,
     /// Whether the previous cell may have unsent writes.
     is_forced: bool,
+    #[serde(skip)]
+    is_done: bool,
     why: Option<String>,
 }
 
@@ -272,7 +273,7 @@ impl FailOver {
             [names.of(id), one.to.as_ref().map_or_else(|| "not switched".into(), ToString::to_string), details]
         };
         let text = table(["account", "served by", "details"], all.iter().map(row), "No accounts found.");
-        let is_served = |one: &&Switched| one.is_forced && one.why.as_deref() != Some(UNDER_WAY);
+        let is_served = |one: &&Switched| one.is_forced && one.is_done;
         let forced: Vec<_> = all.iter().filter(is_served).map(|one| one.account_id).collect();
         let text = if forced.is_empty() { text } else { text + ISOLATED_CELL };
         let text = text + &super::timers::notice(api, forced).await;
@@ -290,15 +291,18 @@ impl FailOver {
         };
         match ended.await {
             Ok(AccountMove { state: MoveState::Failed, why, .. }) => {
-                Switched { account_id, to: None, is_forced: false, why }
+                Switched { account_id, to: None, is_forced: false, is_done: false, why }
             }
             Ok(AccountMove { state, to, is_failover, why, .. }) => Switched {
                 account_id,
                 to,
                 is_forced: is_failover,
-                why: if state == MoveState::Done { why } else { Some(UNDER_WAY.into()) },
+                is_done: state == MoveState::Done,
+                why: if state == MoveState::Done { why } else { Some("under way".into()) },
             },
-            Err(error) => Switched { account_id, to: None, is_forced: false, why: Some(error.to_string()) },
+            Err(error) => {
+                Switched { account_id, to: None, is_forced: false, is_done: false, why: Some(error.to_string()) }
+            }
         }
     }
 }

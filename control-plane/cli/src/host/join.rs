@@ -97,7 +97,8 @@ impl EnrolmentClient {
         let error = loop {
             match self.endpoints.repeatable(method.clone(), path, Some(question), API_TIMEOUT).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if is_untrusted(&error) || !may_ask_another(true, &error) || clock.now() >= deadline => {
+                Err(error @ ClientError::Untrusted(_)) => break error,
+                Err(error) if !may_ask_another(true, &error) || clock.now() >= deadline => {
                     break error;
                 }
                 Err(_) => tokio::time::sleep(POLL_PAUSE * 5).await,
@@ -107,7 +108,7 @@ impl EnrolmentClient {
             (self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "), ports::ENROLMENT);
         Err(CliError::Refused(match error {
             ClientError::Refused { error, .. } => error.message,
-            error if is_untrusted(&error) => format!(
+            error @ ClientError::Untrusted(_) => format!(
                 "could not verify the control plane at {at} ({error}), so the token was not sent. Check that you \
                  copied the whole fingerprint, and that this machine's clock is correct (sudo timedatectl set-ntp true)"
             ),
@@ -161,10 +162,6 @@ impl EnrolmentClient {
         })?;
         Ok(identity)
     }
-}
-
-fn is_untrusted(error: &ClientError) -> bool {
-    matches!(error, ClientError::Untrusted(_)) || error.to_string().contains("invalid peer certificate")
 }
 
 /// The host's token and key, which are made on the first call.
