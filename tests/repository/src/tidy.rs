@@ -73,6 +73,9 @@ const REPLICA_ONLY: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
 /// Parts of the paths that only the executable may embed.
 const EMBEDDED: [&str; 2] = ["/web/", "runbooks.md"];
 
+/// The usual names of variables and fields that hold an error or its text.
+const ERROR_TEXT_NAMES: [&str; 7] = ["why", "reason", "cause", "trouble", "error", "failure", "message"];
+
 struct Source {
     /// Relative to the workspace root, with `/`.
     path: String,
@@ -341,6 +344,45 @@ fn files_are_renamed_by_one_helper() {
     let checked = sources().into_iter().filter(|source| !others.iter().any(|other| source.path.starts_with(other)));
     let broken: Vec<_> = checked.flat_map(|source| source.code_lines(|line| line.contains(&word))).collect();
     assert_none("use the module `durable` of crates/service, which also syncs the directory", &broken);
+}
+
+/// Whether a line searches an error text, or compares it with a literal or a constant. Goes by the variable's name.
+fn matches_wording(line: &str) -> bool {
+    ERROR_TEXT_NAMES.iter().flat_map(|name| line.match_indices(name)).any(|(at, name)| {
+        let conversions = [".to_string()", ".as_ref()", ".as_str()", ".as_deref()"];
+        let rest = conversions.iter().fold(&line[at + name.len()..], |rest, call| rest.trim_start_matches(call));
+
+        let searches = [".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".strip_suffix("];
+        let is_search = searches.iter().any(|call| rest.starts_with(call));
+
+        let operand = rest.strip_prefix(" == ").or_else(|| rest.strip_prefix(" != ")).unwrap_or_default();
+        let operand = operand.trim_start_matches("Some(");
+        let is_constant = operand.chars().take_while(|c| c.is_ascii_uppercase() || *c == '_').count() > 2;
+
+        !line[..at].ends_with(char::is_alphanumeric) && (is_search || is_constant || operand.starts_with('"'))
+    })
+}
+
+#[test]
+fn only_one_module_matches_the_wording_of_errors() {
+    for line in [r#"if why.contains("stale")"#, "error.to_string().starts_with(X)", "one.why.as_deref() != Some(DONE)"]
+    {
+        assert!(matches_wording(line), "{line}");
+    }
+    for line in ["error.code == UNAVAILABLE", "failure == Failure::Moved", "errors.contains(&id)"] {
+        assert!(!matches_wording(line), "{line}");
+    }
+
+    // The load test checks the product from outside, as tests do.
+    let is_test = |part: &str| part.contains("test") || ["benchmarks", "examples"].contains(&part);
+    let mut broken = Vec::new();
+    for Source { path, text } in sources() {
+        if !path.split('/').any(is_test) && path != "crates/model/src/error_text.rs" {
+            let product = text.split("\nmod tests {").next().unwrap_or_default().to_owned();
+            broken.extend(Source { path, text: product }.code_lines(matches_wording));
+        }
+    }
+    assert_none("branch on a type or code, or translate the text in crates/model/src/error_text.rs", &broken);
 }
 
 #[test]
