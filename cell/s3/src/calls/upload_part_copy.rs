@@ -54,7 +54,7 @@ async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> 
     let (upload, number) = part(cx)?;
     let asked = cx.head.text("x-amz-copy-source-range")?.map(range).transpose()?;
     // Reads shorten a range that ends behind the object, and copies refuse it.
-    if asked.is_some_and(|(first, last)| last - first + 1 != len) {
+    if asked.is_some_and(|range| !has_length(range, len)) {
         return Err(Error::new(Code::InvalidArgument, "The range is not within the source object."));
     }
     let mut body = copies::body(cx, len)?;
@@ -64,6 +64,11 @@ async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> 
     let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
     let stored = upload_part::run(cx.cell(), &cx.caller()?, asked).await?;
     Ok(copied_from(result(&stored, &cx.head), version_brought(&copies::brought(&cx.head))?))
+}
+
+/// Whether a range has `len` bytes. The length of the largest range does not fit in a `u64`.
+fn has_length((first, last): (u64, u64), len: u64) -> bool {
+    (last - first).checked_add(1) == Some(len)
 }
 
 /// `bytes=first-last`, both required.
@@ -90,5 +95,16 @@ mod tests {
         for bad in ["bytes=0-", "bytes=-5", "bytes=9-0", "0-9", "bytes=0-9,11-12", "bytes=+1-2", ""] {
             assert!(range(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn largest_range_matches_no_source_length() {
+        let largest = range("bytes=0-18446744073709551615").expect("valid syntax");
+        for len in [0, 10, u64::MAX] {
+            assert!(!has_length(largest, len), "{len}");
+        }
+
+        assert!(has_length((3, 12), 10));
+        assert!(!has_length((3, 13), 10));
     }
 }
