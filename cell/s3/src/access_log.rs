@@ -125,9 +125,8 @@ fn without_secrets(uri: &Uri) -> String {
         let name = percent_decode_str(name).decode_utf8_lossy().to_lowercase();
         SECRET_PARAMETERS.iter().any(|end| name.ends_with(end))
     };
-    let shown = query.split('&').map(|pair| match pair.split_once('=') {
-        Some((name, _)) if is_secret(name) => format!("{name}=XXXX"),
-        _ => pair.to_owned(),
+    let shown = bulkhead_s3::query::raw_parameters(query).map(|(name, pair)| {
+        if pair.contains('=') && is_secret(name) { format!("{name}=XXXX") } else { pair.to_owned() }
     });
     format!("{}?{}", uri.path(), shown.collect::<Vec<_>>().join("&"))
 }

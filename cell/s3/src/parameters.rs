@@ -16,6 +16,7 @@ use bulkhead_cell_ops::{
         content::Attribute,
     },
 };
+use bulkhead_s3::query;
 use http::Uri;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use std::{collections::BTreeMap, ops::RangeInclusive};
@@ -33,25 +34,19 @@ impl Parameters {
     /// Parses the parameters in the URL and in the body. Omits `Version` and those of a presigned URL.
     pub fn from_form(uri: &Uri, body: &[u8]) -> Result<Self, OpError> {
         let malformed = |why: &str| error("MalformedQueryString", format!("The request cannot be parsed: {why}."));
-        let decode = |bytes: Option<&[u8]>| {
-            let bytes: Vec<_> =
-                bytes.unwrap_or_default().iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-            String::from_utf8(percent_encoding::percent_decode(&bytes).collect())
-                .map_err(|_| malformed("a parameter is not UTF-8"))
-        };
-        let pairs = [uri.query().unwrap_or_default().as_bytes(), body]
-            .into_iter()
-            .flat_map(|form| form.split(|byte| *byte == b'&'));
+        let in_url = uri.query().unwrap_or_default();
+        if !query::is_utf8(in_url, body) {
+            return Err(malformed("a parameter is not UTF-8"));
+        }
+
         let mut root = Self::default();
-        for (count, pair) in pairs.filter(|pair| !pair.is_empty()).enumerate() {
-            let mut parts = pair.splitn(2, |byte| *byte == b'=');
-            let (name, value) = (decode(parts.next())?, decode(parts.next())?);
+        for (count, (name, value)) in query::parameters(in_url, body).enumerate() {
             if count >= PARAMETERS_MAX || name.split('.').count() > PARAMETER_DEPTH_MAX {
                 return Err(malformed("it has too many parameters, or they are nested too deeply"));
             }
             let is_common =
                 name == "Version" || name.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("X-Amz-"));
-            if !is_common && name.split('.').fold(&mut root, Self::field).text.replace(value).is_some() {
+            if !is_common && name.split('.').fold(&mut root, Self::field).text.replace(value.into_owned()).is_some() {
                 return Err(malformed(&format!("the parameter {name} is repeated")));
             }
         }

@@ -98,8 +98,7 @@ pub fn json_action(headers: &HeaderMap) -> Option<&str> {
 /// Whether a request to SQS is [`Call::SqsReceive`].
 pub fn is_receive(uri: &Uri, headers: &HeaderMap, body: &[u8]) -> bool {
     const ACTION: &str = "ReceiveMessage";
-    let mut fields =
-        form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).chain(form_urlencoded::parse(body));
+    let mut fields = crate::query::parameters(uri.query().unwrap_or_default(), body);
     match json_action(headers) {
         Some(action) => action == ACTION,
         None => fields.find(|(name, _)| name == "Action").is_some_and(|(_, action)| action == ACTION),

@@ -33,7 +33,7 @@ pub async fn run(router: &Router, body: RequestBody, cx: &mut RequestCx) -> Resu
 
 /// The account that an action without a signature names in the URL or the form. `None` for all other actions: they are refused as unsigned.
 fn account(in_url: &str, form: &str) -> Result<Option<AccountId>, Fault> {
-    let fields = Query::parse(&format!("{in_url}&{form}"));
+    let fields = Query::with_form(in_url, form.as_bytes());
     let action = fields.get("Action").and_then(Action::find).filter(|action| !action.needs_signature());
     match action {
         Some(action) if !action.is_built => Err(Fault::Unbuilt(action.name())),

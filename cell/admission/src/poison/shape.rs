@@ -55,8 +55,7 @@ impl Shape {
             field(hasher, operation.as_bytes());
         }
         field(&mut exact, uri.path().as_bytes());
-        for pair in uri.query().unwrap_or_default().split('&') {
-            let name = pair.split_once('=').map_or(pair, |(name, _)| name);
+        for (name, pair) in bulkhead_s3::query::raw_parameters(uri.query().unwrap_or_default()) {
             if !SIGNING.contains(&name) {
                 field(&mut exact, pair.as_bytes());
                 field(&mut kind, name.as_bytes());

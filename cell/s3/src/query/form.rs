@@ -84,7 +84,7 @@ impl Form {
     /// `InvalidRequest` when the body is not text.
     pub fn parse(uri: &Uri, body: &[u8], caller: Caller, key: Option<AccessKeyId>) -> Result<Self, Error> {
         let body = std::str::from_utf8(body).map_err(|_| Code::InvalidRequest)?;
-        let fields = Query::parse(&format!("{}&{body}", uri.query().unwrap_or_default()));
+        let fields = Query::with_form(uri.query().unwrap_or_default(), body.as_bytes());
         Ok(Self { fields, caller, key, session: SessionTags::default(), signing_session: None, requester: None })
     }
 
