@@ -1,28 +1,24 @@
 //! Reads the dates and identifiers of certificates, and reissues them with later dates. Whether a certificate is good is for rustls to say.
 
 use bulkhead_model::Timestamp;
-use std::time::SystemTime;
-use yasna::{
-    ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, DERWriter,
-    models::{GeneralizedTime, UTCTime},
-    tags::TAG_UTCTIME,
+use der::{
+    Any, DateTime, Decode as _, Encode as _, EncodeValue, Tag, TagNumber, Tagged,
+    asn1::{BitStringRef, GeneralizedTime, UintRef, UtcTime},
 };
+use std::time::{Duration, SystemTime};
 
-const INTEGER: u8 = 0x02;
-const OCTET_STRING: u8 = 0x04;
-const SEQUENCE: u8 = 0x30;
-const KEY_IDENTIFIER: u8 = 0x80;
-const EXTENSIONS: u8 = 0xa3;
 /// The tag of the version, which certificates of version 1 leave out.
-const VERSION: u8 = 0xa0;
-/// The object identifier 2.5.29.35, in DER.
-const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[6, 3, 85, 29, 35];
+const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+const KEY_IDENTIFIER: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(0) };
+/// The object identifier 2.5.29.35.
+const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[85, 29, 35];
 
-/// A certificate, split into the parts of its signed body, each in DER.
+/// A certificate, split into the parts of its signed body.
 #[derive(Debug, Clone)]
 pub struct Certificate {
     /// The version, the serial number, the algorithm of the signature, the issuer, the validity, the subject, its key and the extensions.
-    body: Vec<Vec<u8>>,
+    body: Vec<Any>,
     /// The index of the serial number in `body`. The algorithm comes next, and the validity two after that.
     serial: usize,
     pub begins_at: Timestamp,
@@ -33,23 +29,30 @@ pub struct Certificate {
 impl Certificate {
     /// # Errors
     /// When `der` is not a certificate.
-    pub fn parse(der: &[u8]) -> Result<Self, ASN1Error> {
-        let body = items(der).filter(|parts| parts.len() == 3).and_then(|parts| items(parts[0]));
-        let body: Vec<_> = body.ok_or(ASN1Error::new(ASN1ErrorKind::Invalid))?.into_iter().map(Vec::from).collect();
-        let serial = usize::from(body.first().is_some_and(|first| first.first() == Some(&VERSION)));
-        let validity = body.get(serial + 3).ok_or(ASN1Error::new(ASN1ErrorKind::Eof))?;
-        let (begins_at, expires_at) = yasna::parse_der(validity, |validity| {
-            validity.read_sequence(|times| Ok((read_time(times.next())?, read_time(times.next())?)))
-        })?;
+    pub fn parse(der: &[u8]) -> der::Result<Self> {
+        let [body, _algorithm, _signature] = sequence(&Any::from_der(der)?)?;
+        let body: Vec<Any> = body.decode_as()?;
+        let serial = usize::from(body.first().is_some_and(|first| first.tag() == VERSION));
+
+        let [not_before, not_after] = sequence(body.get(serial + 3).ok_or(Tag::Sequence.length_error())?)?;
+        let begins_at = read_time(&not_before)?;
+        let expires_at = read_time(&not_after)?;
+
         Ok(Self { body, serial, begins_at, expires_at })
     }
 
     /// The identifier of the issuer's key and the serial number, without their DER headers. `None` if the certificate has no such identifier.
     pub fn authority_key_and_serial(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let mut extensions = items(contents(self.body.last()?, EXTENSIONS)?)?.into_iter().filter_map(items);
-        let extension = extensions.find(|parts| parts.first() == Some(&AUTHORITY_KEY_IDENTIFIER))?;
-        let fields = items(contents(extension.last()?, OCTET_STRING)?)?;
-        Some((contents(fields.first()?, KEY_IDENTIFIER)?.into(), contents(&self.body[self.serial], INTEGER)?.into()))
+        let extensions = Vec::<Any>::from_der(contents(self.body.last()?, EXTENSIONS)?).ok()?;
+        let mut extensions = extensions.iter().filter_map(|extension| extension.decode_as::<Vec<Any>>().ok());
+        let extension = extensions.find(|fields| {
+            fields.first().and_then(|id| contents(id, Tag::ObjectIdentifier)) == Some(AUTHORITY_KEY_IDENTIFIER)
+        })?;
+        let fields = Vec::<Any>::from_der(contents(extension.last()?, Tag::OctetString)?).ok()?;
+
+        let key_id = contents(fields.first()?, KEY_IDENTIFIER)?;
+        let serial = contents(&self.body[self.serial], Tag::Integer)?;
+        Some((key_id.into(), serial.into()))
     }
 
     /// Whether it names itself as its issuer, as the certificate of a CA does.
@@ -69,69 +72,57 @@ impl Certificate {
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, E> {
         let mut parts = self.body.clone();
-        parts[self.serial] = yasna::construct_der(|number| number.write_bigint_bytes(&serial, true));
-        parts[self.serial + 3] = yasna::construct_der(|validity| {
-            validity.write_sequence(|times| {
-                write_time(times.next(), begins_at);
-                write_time(times.next(), expires_at);
-            });
-        });
-        let body = yasna::construct_der(|body| {
-            body.write_sequence(|body| parts.iter().for_each(|part| body.next().write_der(part)));
-        });
-        let signature = sign(&body)?;
-        Ok(yasna::construct_der(|certificate| {
-            certificate.write_sequence(|certificate| {
-                certificate.next().write_der(&body);
-                certificate.next().write_der(&parts[self.serial + 1]);
-                certificate.next().write_bitvec_bytes(&signature, signature.len() * 8);
-            });
-        }))
+        parts[self.serial] = encode(&UintRef::new(&serial).expect(FITS));
+        parts[self.serial + 3] = encode(&[write_time(begins_at), write_time(expires_at)]);
+        let body = encode(&parts);
+
+        let signature = sign(&body.to_der().expect(FITS))?;
+        let signature = encode(&BitStringRef::from_bytes(&signature).expect(FITS));
+        let algorithm = parts[self.serial + 1].clone();
+
+        Ok([body, algorithm, signature].to_der().expect(FITS))
     }
 }
 
-/// Splits the first value from `der`, and returns its contents and the bytes after it. yasna's `read_der` panics on a very large length.
-fn split(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    match der {
-        [_, len @ ..=0x7f, rest @ ..] => rest.split_at_checked(usize::from(*len)),
-        [_, digits @ 0x81..=0x83, rest @ ..] => {
-            let (len, rest) = rest.split_at_checked(usize::from(digits - 0x80))?;
-            rest.split_at_checked(len.iter().fold(0, |len, digit| len << 8 | usize::from(*digit)))
+/// Encoding fails only if a length overflows.
+const FITS: &str = "a certificate is far smaller than the largest DER value";
+
+fn encode(value: &(impl Tagged + EncodeValue)) -> Any {
+    Any::encode_from(value).expect(FITS)
+}
+
+/// The contents of `value`, if it has this tag.
+fn contents(value: &Any, tag: Tag) -> Option<&[u8]> {
+    (value.tag() == tag).then(|| value.value())
+}
+
+/// The values of a sequence that has exactly `N`.
+fn sequence<const N: usize>(value: &Any) -> der::Result<[Any; N]> {
+    value.decode_as::<Vec<Any>>()?.try_into().map_err(|_| Tag::Sequence.length_error().into())
+}
+
+/// Dates before 1970 count as 1970. Uses `yasna` because `der` rejects those dates and fractions of a second, which
+/// would make some existing CAs unusable.
+fn read_time(time: &Any) -> der::Result<Timestamp> {
+    let parsed = yasna::parse_der(&time.to_der()?, |reader| {
+        if time.tag() == Tag::UtcTime {
+            Ok(*reader.read_utctime()?.datetime())
+        } else {
+            Ok(*reader.read_generalized_time()?.datetime())
         }
-        _ => None,
-    }
-}
+    });
 
-/// The contents of `der`, if it is exactly one value with this tag.
-fn contents(der: &[u8], tag: u8) -> Option<&[u8]> {
-    let (contents, rest) = split(der)?;
-    (der[0] == tag && rest.is_empty()).then_some(contents)
-}
-
-/// The values of a sequence, with their headers.
-fn items(sequence: &[u8]) -> Option<Vec<&[u8]>> {
-    let (mut rest, mut items) = (contents(sequence, SEQUENCE)?, Vec::new());
-    while !rest.is_empty() {
-        items.push(rest.split_off(..rest.len() - split(rest)?.1.len())?);
-    }
-    Some(items)
-}
-
-fn read_time(time: BERReader<'_, '_>) -> ASN1Result<Timestamp> {
-    let time = if time.lookahead_tag()? == TAG_UTCTIME {
-        *time.read_utctime()?.datetime()
-    } else {
-        *time.read_generalized_time()?.datetime()
-    };
-    Ok(SystemTime::from(time).into())
+    let parsed = parsed.map_err(|_| time.tag().value_error())?;
+    Ok(SystemTime::from(parsed).into())
 }
 
 /// Writes whole seconds, in the format that RFC 5280 demands for the year.
-fn write_time(to: DERWriter<'_>, time: Timestamp) {
-    let time = SystemTime::from(Timestamp(time.seconds() * 1000)).into();
-    match UTCTime::from_datetime_opt(time) {
-        Some(until_2049) => to.write_utctime(&until_2049),
-        None => to.write_generalized_time(&GeneralizedTime::from_datetime(time)),
+fn write_time(time: Timestamp) -> Any {
+    // The end of the year 9999 is the last time that a certificate can express.
+    let time = DateTime::from_unix_duration(Duration::from_secs(time.seconds())).unwrap_or(DateTime::INFINITY);
+    match UtcTime::from_date_time(time) {
+        Ok(until_2049) => encode(&until_2049),
+        Err(_) => encode(&GeneralizedTime::from_date_time(time)),
     }
 }
 
@@ -160,7 +151,67 @@ mod tests {
             assert_eq!(differing.collect::<Vec<_>>(), [1, 4]);
         }
         assert!(Certificate::parse(b"no certificate").is_err());
-        let endless = [&[SEQUENCE, 12, SEQUENCE, 10, INTEGER, 0x88][..], &[0xff; 8]].concat();
+        let endless = [&[0x30, 12, 0x30, 10, 0x02, 0x88][..], &[0xff; 8]].concat();
         assert!(Certificate::parse(&endless).is_err());
+    }
+
+    #[test]
+    fn reissuing_with_the_same_serial_number_and_dates_changes_no_byte() {
+        // Ed25519 signatures are deterministic.
+        let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("randomness");
+        let mut leading_zeros = [7; 16];
+        leading_zeros[..2].fill(0);
+
+        for serial in [[0x80; 16], [1; 16], leading_zeros] {
+            let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
+            params.serial_number = Some(serial.to_vec().into());
+            params.not_before = date_time_ymd(2026, 3, 1);
+            params.not_after = date_time_ymd(2051, 1, 1);
+            let original = params.self_signed(&key).expect("a certificate");
+
+            let parsed = Certificate::parse(original.der()).expect("a certificate");
+            let reissued = parsed.reissue(serial, (MARCH, YEAR_2051), |body| key.sign(body)).expect("signed");
+
+            assert_eq!(reissued, original.der().as_ref());
+        }
+    }
+
+    #[test]
+    fn start_dates_before_1970_count_as_1970() {
+        let key = KeyPair::generate().expect("randomness");
+        for (year, expected) in [(1, 0), (1949, 0), (1950, 0), (1969, 0), (1970, 0), (1971, 31_536_000_000)] {
+            let mut params = CertificateParams::default();
+            params.not_before = date_time_ymd(year, 1, 1);
+            params.not_after = date_time_ymd(2026, 3, 1);
+
+            let parsed = Certificate::parse(params.self_signed(&key).expect("a certificate").der()).expect("valid");
+
+            assert_eq!((parsed.begins_at, parsed.expires_at), (Timestamp(expected), MARCH), "{year}");
+        }
+    }
+
+    #[test]
+    fn dates_may_have_fractions_but_must_exist() {
+        let read = |tag, text: &str| read_time(&Any::new(tag, text.as_bytes()).expect("a value")).ok();
+
+        assert_eq!(read(Tag::GeneralizedTime, "20260301000000.5Z"), Some(Timestamp(MARCH.0 + 500)));
+        assert_eq!(read(Tag::UtcTime, "260301000000Z"), Some(MARCH));
+        assert_eq!(read(Tag::UtcTime, "601301000000Z"), None);
+        assert_eq!(read(Tag::OctetString, "20260301000000Z"), None);
+    }
+
+    #[test]
+    fn authority_key_and_serial_number_are_returned_without_headers() {
+        let key = KeyPair::generate().expect("randomness");
+        let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
+        params.serial_number = Some(vec![0x87, 0x65].into());
+        params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1, 2, 3]);
+
+        for expected in [None, Some((vec![1, 2, 3], vec![0, 0x87, 0x65]))] {
+            params.use_authority_key_identifier_extension = expected.is_some();
+            let parsed = Certificate::parse(params.self_signed(&key).expect("a certificate").der()).expect("valid");
+
+            assert_eq!(parsed.authority_key_and_serial(), expected);
+        }
     }
 }
