@@ -5,14 +5,13 @@ use crate::{Request, S3Handler, error::Failure, headers, limits, s3::HOST};
 use axum::body::{Body, to_bytes};
 use bulkhead_model::text;
 use bulkhead_s3_client::{
-    RESERVED, RESERVED_IN_PATH, Signer,
+    Request as S3Request, Signer,
     responses::{self, Listing, S3Error},
 };
 use bulkhead_service::{Env, http::RequestBody, limits::STALL_TIMEOUT};
 use bytes::Bytes;
 use http::{Method, StatusCode, request::Parts};
 use http_body_util::Empty;
-use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Cells accept this region in signatures, whatever their own region is.
@@ -23,7 +22,7 @@ pub struct Bucket {
     s3: S3Handler,
     signer: Signer,
     session_token: String,
-    path: String,
+    name: String,
     /// The browser's request, which supplies the address, TLS version and user agent for policy conditions.
     caller: Parts,
 }
@@ -41,21 +40,22 @@ impl Bucket {
             access_key_id: form.access_key_id.clone(),
             secret_access_key: form.secret_access_key.clone(),
         };
-        let path = format!("/{}", utf8_percent_encode(&form.bucket, RESERVED));
-        Self { env, s3, signer, session_token: form.session_token.clone(), path, caller }
+        Self { env, s3, signer, session_token: form.session_token.clone(), name: form.bucket.clone(), caller }
     }
 
     /// All objects below `prefix`. Fails if they exceed the limits of a zip file.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, Failure> {
         let malformed = || Failure::internal("the listing of the folder is malformed");
-        let first_query = format!("encoding-type=url&list-type=2&prefix={}", utf8_percent_encode(prefix, RESERVED));
-        let mut query = first_query.clone();
+        let mut request = S3Request::new(Method::GET, &self.name, "")
+            .query("encoding-type", "url")
+            .query("list-type", "2")
+            .query("prefix", prefix);
         let (mut objects, mut key_bytes) = (Vec::new(), 0);
         for _ in 0..limits::ZIP_PAGES_MAX {
-            let document = read_document(self.get(&self.path, &query, "list the folder").await?).await?;
+            let document = read_document(self.get(&request, "list the folder").await?).await?;
             let page = Listing::parse(&document).ok_or_else(malformed)?;
             for listed in page.files {
-                let key = percent_decode_str(&listed.key).decode_utf8().map_err(|_| malformed())?.into_owned();
+                let key = responses::decode_key(&listed.key).ok_or_else(malformed)?;
                 let modified = OffsetDateTime::parse(&listed.last_modified, &Rfc3339).map_err(|_| malformed())?;
                 key_bytes += key.len();
                 objects.push(Object { key, size: listed.size, modified });
@@ -67,7 +67,7 @@ impl Bucket {
                 return Ok(objects);
             }
             let token = page.next.ok_or_else(malformed)?;
-            query = format!("continuation-token={}&{first_query}", utf8_percent_encode(&token, RESERVED));
+            request = request.query("continuation-token", &token);
         }
         Err(Failure::invalid(format!(
             "a zip file is limited to {} objects and {} of names; download a smaller folder, or use an S3 client",
@@ -77,15 +77,14 @@ impl Bucket {
     }
 
     pub async fn read(&self, key: &str) -> Result<Body, Failure> {
-        let path = format!("{}/{}", self.path, utf8_percent_encode(key, RESERVED_IN_PATH));
-        self.get(&path, "", &format!("read {key:?}")).await
+        self.get(&S3Request::new(Method::GET, &self.name, key), &format!("read {key:?}")).await
     }
 
     /// Retries temporary errors such as `SlowDown`. `action` describes the request in error messages.
-    async fn get(&self, path: &str, query: &str, action: &str) -> Result<Body, Failure> {
+    async fn get(&self, unsigned: &S3Request, action: &str) -> Result<Body, Failure> {
         let mut backoffs = (0..limits::S3_RETRIES_MAX).map(|retry| limits::S3_FIRST_BACKOFF * 2_u32.pow(retry));
         loop {
-            let request = self.request(path, query)?;
+            let request = self.request(unsigned)?;
             let (head, body) = (self.s3)(request).await.into_parts();
             if head.status == StatusCode::OK {
                 return Ok(body);
@@ -99,10 +98,10 @@ impl Bucket {
         }
     }
 
-    fn request(&self, path: &str, query: &str) -> Result<Request, Failure> {
-        let to_sign = [("host", HOST.to_owned()), ("x-amz-security-token", self.session_token.clone())];
-        let signed = self.signer.sign((&Method::GET, path, query), &to_sign, &[], self.env.clock.wall());
-        let target = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
+    fn request(&self, unsigned: &S3Request) -> Result<Request, Failure> {
+        let unsigned = unsigned.clone().session_token(Some(self.session_token.clone()));
+        let signed = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall());
+        let target = unsigned.target();
         let mut request = Request::new(RequestBody::of_answer(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
         *request.uri_mut() = target.parse().map_err(|_| Failure::invalid("the bucket name or prefix is too long"))?;
         *request.headers_mut() = signed.map_err(|_| Failure::invalid("the credentials contain invalid characters"))?;

@@ -10,7 +10,10 @@ use crate::{
         rollouts::{ENDPOINT_REACH_TIMEOUT, LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
     },
     provision::programs::{Group, Process},
-    s3::Signer,
+    s3::{
+        Request, Signer,
+        responses::{self, Listing},
+    },
 };
 use bulkhead_model::{
     CellId,
@@ -18,6 +21,7 @@ use bulkhead_model::{
     probe,
 };
 use bulkhead_service::{Env, client::Client};
+use bytes::Bytes;
 use futures::future::try_join_all;
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
@@ -29,49 +33,38 @@ const PREFIX: &str = "rollout-";
 pub struct TestObject {
     bucket: String,
     key: String,
-    path: String,
-    listing: String,
-    content: String,
+    content: Bytes,
 }
 
 impl TestObject {
-    /// The key must need no encoding.
     pub fn new(bucket: &str, key: &str, content: String) -> Self {
-        let (path, listing) = (format!("/{bucket}/{key}"), format!("list-type=2&prefix={key}"));
-        Self { bucket: format!("/{bucket}"), key: key.into(), path, listing, content }
+        Self { bucket: bucket.into(), key: key.into(), content: content.into() }
     }
 
-    /// Method, path and query, and the body.
-    pub fn request(&self, kind: Kind) -> ((Method, &str, &str), &[u8]) {
+    pub fn request(&self, kind: Kind) -> Request {
+        let Self { bucket, key, content } = self;
         match kind {
-            Kind::Write => ((Method::PUT, &self.path, ""), self.content.as_bytes()),
-            Kind::Read => ((Method::GET, &self.path, ""), b""),
-            Kind::List => ((Method::GET, &self.bucket, &self.listing), b""),
-            Kind::Delete => ((Method::DELETE, &self.path, ""), b""),
+            Kind::Write => Request::new(Method::PUT, bucket, key).body(content.clone()),
+            Kind::Read => Request::new(Method::GET, bucket, key),
+            Kind::List => Request::new(Method::GET, bucket, "").query("list-type", "2").query("prefix", key),
+            Kind::Delete => Request::new(Method::DELETE, bucket, key),
         }
     }
 
     /// Whether the body of a success has what was written.
     pub fn is_right(&self, kind: Kind, answer: &[u8]) -> bool {
         match kind {
-            Kind::Read => answer == self.content.as_bytes(),
-            Kind::List => element(answer, "Key").any(|key| key == self.key),
+            Kind::Read => self.content == answer,
+            Kind::List => Listing::parse(answer).is_some_and(|page| page.files.iter().any(|file| file.key == self.key)),
             Kind::Write | Kind::Delete => true,
         }
     }
 }
 
-/// The texts of all elements of this name in an XML answer.
-pub fn element<'a>(answer: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a str> {
-    let tags = str::from_utf8(answer).unwrap_or_default().split('<');
-    tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('>'))
-}
-
 /// Whether a request to a cell endpoint gets any response, even an error.
 pub async fn responds(client: &Client, signer: &Signer, address: SocketAddr, bucket: &str, env: &Env) -> bool {
-    let path = format!("/{bucket}");
-    let request = (Method::HEAD, path.as_str(), "");
-    signer.send(client, address, request, b"", env.clock.wall(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
+    let request = Request::new(Method::HEAD, bucket, "");
+    request.send(signer, client, address, env.clock.wall(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
 }
 
 pub struct Load {
@@ -138,13 +131,14 @@ impl Load {
     pub async fn clean_up(&self, process: &Process) {
         let Some(to) = process.s3 else { return };
         let send = async |object: &TestObject, kind| {
-            let ((request, body), now) = (object.request(kind), self.env.clock.wall());
-            self.signer.send(self.client_of(process), to, request, body, now, PROBE_TIMEOUT).await
+            let now = self.env.clock.wall();
+            object.request(kind).send(&self.signer, self.client_of(process), to, now, PROBE_TIMEOUT).await
         };
         let object = |key| TestObject::new(&self.bucket, key, String::new());
         let Ok(listing) = send(&object(PREFIX), Kind::List).await else { return };
-        for key in element(listing.body(), "Key") {
-            if !send(&object(key), Kind::Delete).await.is_ok_and(|answer| answer.status().is_success()) {
+        let Some(listing) = Listing::parse(listing.body()) else { return };
+        for file in &listing.files {
+            if !send(&object(&file.key), Kind::Delete).await.is_ok_and(|answer| answer.status().is_success()) {
                 return;
             }
         }
@@ -166,14 +160,15 @@ impl Load {
             if matches!(kind, Kind::Read | Kind::List) && !is_written {
                 continue;
             }
-            let (began, (request, body)) = (clock.now(), object.request(kind));
-            let answer = self.signer.send(client, to, request, body, clock.wall(), PROBE_TIMEOUT);
+            let began = clock.now();
+            let request = object.request(kind);
+            let answer = request.send(&self.signer, client, to, clock.wall(), PROBE_TIMEOUT);
             let answer = match answer.await {
                 Ok(answer) if answer.status().is_success() => answer.into_body(),
                 Ok(answer) if answer.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
                     return Err(format!("{name} could not find an object that it had just written"));
                 }
-                Ok(answer) if element(answer.body(), "Code").next() == Some("SlowDown") => continue,
+                Ok(answer) if responses::error(answer.body()).code == "SlowDown" => continue,
                 Ok(_) | Err(_) => {
                     tally.errors += 1;
                     continue;

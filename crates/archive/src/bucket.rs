@@ -8,7 +8,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_pieces::frame::{self, Encoding};
 use bulkhead_s3_client::{
-    RESERVED, RESERVED_IN_PATH, Signer,
+    Request, Signer,
     responses::{self, S3Error},
 };
 use bulkhead_service::{
@@ -17,16 +17,12 @@ use bulkhead_service::{
     tls,
 };
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
-use percent_encoding::utf8_percent_encode;
 use serde::{Serialize, de::DeserializeOwned};
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 use tokio::runtime::Handle;
 
@@ -66,8 +62,7 @@ impl Bucket {
 
     /// An empty key addresses the bucket.
     pub(crate) fn call<'c>(&'c self, method: Method, key: &'c str) -> Call<'c> {
-        let headers = vec![("host", self.profile.host.clone())];
-        Call { bucket: self, method, key, query: BTreeMap::new(), headers, body: Bytes::new() }
+        Call { bucket: self, key, request: Request::new(method, &self.name, key) }
     }
 
     /// A `POST` of the archive protocol.
@@ -84,22 +79,17 @@ impl Bucket {
 #[derive(Clone)]
 pub(crate) struct Call<'c> {
     bucket: &'c Bucket,
-    method: Method,
     key: &'c str,
-    query: BTreeMap<&'static str, String>,
-    headers: Vec<(&'static str, String)>,
-    body: Bytes,
+    request: Request,
 }
 
 impl Call<'_> {
-    pub fn query(mut self, name: &'static str, value: impl ToString) -> Self {
-        self.query.insert(name, utf8_percent_encode(&value.to_string(), RESERVED).to_string());
-        self
+    pub fn query(self, name: &'static str, value: impl ToString) -> Self {
+        Self { request: self.request.query(name, &value.to_string()), ..self }
     }
 
-    pub fn header(mut self, name: &'static str, value: String) -> Self {
-        self.headers.push((name, value));
-        self
+    pub fn header(self, name: &'static str, value: String) -> Self {
+        Self { request: self.request.header(name, value), ..self }
     }
 
     /// Requires that the object has this ETag, or with `None` that no object exists.
@@ -115,7 +105,7 @@ impl Call<'_> {
     }
 
     pub fn body(self, body: impl Into<Bytes>) -> Self {
-        Self { body: body.into(), ..self }
+        Self { request: self.request.body(body), ..self }
     }
 
     /// Returns a successful response. The request may be executed more than once.
@@ -165,32 +155,28 @@ impl Call<'_> {
     }
 
     fn attempt(&self, credentials: Credentials) -> Result<Response<Bytes>, ClientError> {
-        let Bucket { name, profile, client, runtime, env, monitor, .. } = self.bucket;
-        let slash = if self.key.is_empty() { "" } else { "/" };
-        let path = format!("/{name}{slash}{}", utf8_percent_encode(self.key, RESERVED_IN_PATH));
-        let query = self.query.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
-        let uri = format!("{}{path}{}{query}", profile.origin, if query.is_empty() { "" } else { "?" });
-        let request = Request::builder().method(&self.method).uri(uri).body(self.body.clone());
-        let mut request = request.map_err(|error| ClientError::Unusable(error.to_string()))?;
+        let Bucket { profile, client, runtime, env, monitor, .. } = self.bucket;
         let Credentials { access_key_id, secret_access_key, session_token } = credentials;
         let signer = Signer { region: profile.region.clone(), access_key_id, secret_access_key };
-        let mut headers = self.headers.clone();
-        headers.extend(session_token.map(|token| ("x-amz-security-token", token)));
-        *request.headers_mut() = signer.sign((&self.method, &path, &query), &headers, &self.body, env.clock.wall())?;
-        if !self.method.is_safe() {
-            request.headers_mut().insert(http::header::CONTENT_LENGTH, self.body.len().into());
+        let unsigned = self.request.clone().session_token(session_token);
+        let mut request = unsigned.sign(&signer, &profile.origin, env.clock.wall())?;
+
+        let body_len = request.body().len();
+        if !request.method().is_safe() {
+            request.headers_mut().insert(http::header::CONTENT_LENGTH, body_len.into());
         }
-        monitor.sent.add(self.body.len() as u64);
+
+        monitor.sent.add(body_len as u64);
         runtime.block_on(client.call(request, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX))
     }
 
     fn describe(&self) -> String {
-        let bare = self.query.iter().find(|(name, value)| value.is_empty() && **name != "prefix");
+        let bare = self.request.valueless_parameters().find(|name| *name != "prefix");
         format!(
             "{} {}{}",
-            self.method,
+            self.request.method(),
             self.bucket.url(self.key),
-            bare.map(|(name, _)| format!("?{name}")).unwrap_or_default()
+            bare.map(|name| format!("?{name}")).unwrap_or_default()
         )
     }
 

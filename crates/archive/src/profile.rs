@@ -21,7 +21,6 @@ pub struct Overrides {
 pub struct Profile {
     /// Scheme, host and port.
     pub(crate) origin: String,
-    pub(crate) host: String,
     pub(crate) region: String,
     pub(crate) credentials: CredentialSource,
     pub(crate) ca_bundle: Option<PathBuf>,
@@ -50,7 +49,7 @@ impl Profile {
         let endpoint = setting(given.endpoint_url, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url").ok_or_else(|| {
             Error::Usage("no S3 endpoint is configured; specify --endpoint-url, or set AWS_ENDPOINT_URL or endpoint_url in the AWS profile".into())
         })?;
-        let (origin, host) = origin(&endpoint).ok_or_else(|| {
+        let origin = origin(&endpoint).ok_or_else(|| {
             Error::Usage(
                 "the S3 endpoint is invalid; specify a URL without a path, such as https://s3.example.org".into(),
             )
@@ -69,7 +68,7 @@ impl Profile {
         let region = setting(given.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
             .unwrap_or_else(|| "us-east-1".into());
         let ca_bundle = setting(given.ca_bundle, &["AWS_CA_BUNDLE"], "ca_bundle").map(PathBuf::from);
-        Ok(Self { origin, host, region, credentials, ca_bundle })
+        Ok(Self { origin, region, credentials, ca_bundle })
     }
 }
 
@@ -96,11 +95,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn origin(url: &str) -> Option<(String, String)> {
+fn origin(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let (scheme, host) = (uri.scheme_str()?, uri.authority()?);
     let is_valid = ["http", "https"].contains(&scheme) && uri.path() == "/" && !url.contains(['@', '?']);
-    is_valid.then(|| (format!("{scheme}://{host}"), host.to_string()))
+    is_valid.then(|| format!("{scheme}://{host}"))
 }
 
 fn file(path_variable: &str, name: &str) -> Result<Ini> {

@@ -1,12 +1,13 @@
-//! Signs S3 requests and parses the responses, for the control plane and for the tenants' commands.
+//! Builds and signs S3 requests and parses the responses, for the control plane and for the tenants' commands.
 
+mod request;
 pub mod responses;
 mod signer;
 
-pub use signer::Signer;
+pub use request::Request;
+pub use signer::{CanonicalRequest, Signer, SigningKey};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
-/// The characters that Signature Version 4 requires to be percent-encoded in a query, and in a path.
+/// The characters that Signature Version 4 requires to be percent-encoded in a query.
 pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-pub const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use percent_encoding::percent_decode_str;
 use quick_xml::{Reader, events::Event};
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -68,6 +69,35 @@ impl Listing {
     }
 }
 
+/// Decodes a key of a listing with `encoding-type=url`. `None` if the key is not UTF-8.
+pub fn decode_key(key: &str) -> Option<String> {
+    Some(percent_decode_str(&key.replace('+', " ")).decode_utf8().ok()?.into_owned())
+}
+
+/// The names in a response to ListBuckets. `None` for any other document.
+pub fn bucket_names(document: &[u8]) -> Option<Vec<String>> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Document {
+        buckets: Buckets,
+    }
+
+    #[derive(Deserialize)]
+    struct Buckets {
+        #[serde(rename = "Bucket", default)]
+        all: Vec<Bucket>,
+    }
+
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Bucket {
+        name: String,
+    }
+
+    element(document).filter(|root| root == "ListAllMyBucketsResult")?;
+    Some(parse::<Document>(document)?.buckets.all.into_iter().map(|bucket| bucket.name).collect())
+}
+
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct S3Error {
@@ -131,4 +161,44 @@ pub fn element(document: &[u8]) -> Option<String> {
 
 pub fn parse<T: DeserializeOwned>(document: &[u8]) -> Option<T> {
     quick_xml::de::from_str(std::str::from_utf8(document).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_has_versions_and_delete_markers_in_order() {
+        let document = "<ListVersionsResult><Name>b</Name><KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker>\
+            <NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker>0a</NextVersionIdMarker>\
+            <Version><Key>a</Key><VersionId>null</VersionId><Owner><ID>1</ID></Owner></Version>\
+            <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></ListVersionsResult>";
+
+        let files = Listing::parse(document.as_bytes()).expect("a listing").files;
+
+        let versions: Vec<_> = files.iter().map(|file| (file.key.as_str(), file.version_id.as_str())).collect();
+        assert_eq!(versions, [("a", "null"), ("b", "0a")]);
+    }
+
+    #[test]
+    fn listed_keys_are_decoded() {
+        assert_eq!(decode_key("a%2Fb+c%2B%20/").as_deref(), Some("a/b c+ /"));
+        assert_eq!(decode_key("%ff"), None);
+    }
+
+    #[test]
+    fn other_documents_are_not_an_empty_list_of_buckets() {
+        let names = |buckets: &str| {
+            let owner = "<Owner><ID>1</ID><DisplayName>d</DisplayName></Owner>";
+            bucket_names(format!("<ListAllMyBucketsResult>{owner}{buckets}</ListAllMyBucketsResult>").as_bytes())
+        };
+        let two = "<Buckets><Bucket><Name>a</Name><CreationDate>x</CreationDate></Bucket>\
+            <Bucket><Name>b</Name></Bucket></Buckets>";
+
+        assert_eq!(names(two), Some(vec!["a".into(), "b".into()]));
+        assert_eq!(names("<Buckets></Buckets>"), Some(Vec::new()));
+        assert_eq!(names("<Buckets/>"), Some(Vec::new()));
+        assert_eq!(names(""), None);
+        assert_eq!(bucket_names(b"<html><Buckets/></html>"), None);
+    }
 }

@@ -1,15 +1,12 @@
-//! Signs requests to S3, and sends small ones to routers.
+//! Signature Version 4.
 
 use bulkhead_model::{Timestamp, probe};
-use bulkhead_service::client::{Client, ClientError, full};
-use bytes::Bytes;
+use bulkhead_service::client::ClientError;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use sha2::{Digest as _, Sha256};
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::collections::BTreeMap;
 use time::{OffsetDateTime, macros::format_description};
-
-const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// Credentials and region for signing.
 #[derive(Clone)]
@@ -25,41 +22,23 @@ impl Signer {
         Self { region: "us-east-1".into(), access_key_id: probe::KEY.into(), secret_access_key }
     }
 
-    /// Sends `method path?query` and returns the response with any status. Path and query must be encoded, and the query sorted.
-    ///
-    /// # Errors
-    /// When there is no response within `patience`.
-    pub async fn send(
-        &self,
-        client: &Client,
-        to: SocketAddr,
-        (method, path, query): (Method, &str, &str),
-        body: &[u8],
-        now: Timestamp,
-        patience: Duration,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let target = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
-        let signed = self.sign((&method, path, query), &[("host", to.to_string())], body, now)?;
-        let mut request = client.request(method, to, &target, full(body.to_vec()))?;
-        request.headers_mut().extend(signed);
-        client.call(request, patience, ANSWER_BYTES_MAX).await
+    /// The key that signs requests to `service`, such as `s3` or `kms`, at this time.
+    pub fn signing_key(&self, service: &str, now: Timestamp) -> SigningKey {
+        let date = amz_date(now);
+        let parts = [&date[..8], self.region.as_str(), service, "aws4_request"];
+        let scope = parts.join("/");
+
+        let secret = format!("AWS4{}", self.secret_access_key);
+        let key = parts.iter().fold(secret.into_bytes(), |key, part| hmac(&key, part));
+
+        SigningKey { date, credential: format!("{}/{scope}", self.access_key_id), scope, key }
     }
 
-    /// Signature Version 4. Returns `headers`, which must name the host, with those of the signature.
+    /// Returns `headers`, which must include `host`, with those of the signature. The path and the query must be
+    /// encoded, and the query sorted; [`Request`](crate::Request) does that.
     ///
     /// # Errors
-    /// When a value is no header.
-    pub fn sign(
-        &self,
-        request: (&Method, &str, &str),
-        headers: &[(&'static str, String)],
-        body: &[u8],
-        now: Timestamp,
-    ) -> Result<HeaderMap, ClientError> {
-        self.sign_for("s3", request, headers, body, now)
-    }
-
-    /// As [`Signer::sign`], for another service such as `kms`.
+    /// If a header or the access key id contains a character that HTTP does not allow.
     pub fn sign_for(
         &self,
         service: &str,
@@ -68,30 +47,71 @@ impl Signer {
         body: &[u8],
         now: Timestamp,
     ) -> Result<HeaderMap, ClientError> {
-        let date = amz_date(now);
-        let day = &date[..8];
-        let payload = hex::encode(Sha256::digest(body));
-        let own = [("x-amz-date", date.clone()), ("x-amz-content-sha256", payload.clone())];
-        let mut signed: BTreeMap<_, _> = headers.iter().cloned().chain(own).collect();
-        let names = signed.keys().copied().collect::<Vec<_>>().join(";");
-        let lines: String = signed.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{payload}");
-        let scope = format!("{day}/{}/{service}/aws4_request", self.region);
-        let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
-        let secret = format!("AWS4{}", self.secret_access_key);
-        let parts = [day, self.region.as_str(), service, "aws4_request"];
-        let key = parts.iter().fold(secret.into_bytes(), |key, part| hmac(&key, part));
-        let signature = hex::encode(hmac(&key, &to_sign));
-        let id = &self.access_key_id;
-        let authorization =
-            format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
-        signed.insert("authorization", authorization);
+        let key = self.signing_key(service, now);
+        let payload_hash = hex::encode(Sha256::digest(body));
+
+        let added = [("x-amz-date", key.date.clone()), ("x-amz-content-sha256", payload_hash.clone())];
+        let mut signed = Vec::from_iter(headers.iter().cloned().chain(added).collect::<BTreeMap<_, _>>());
+        let request =
+            CanonicalRequest { method: method.as_str(), path, query, headers: &signed, payload_hash: &payload_hash };
+        signed.push(("authorization", key.authorization(&request)));
+
         let header = |(name, value): (&'static str, String)| {
             let mut value = HeaderValue::try_from(value).map_err(|error| ClientError::Unusable(error.to_string()))?;
             value.set_sensitive(name == header::AUTHORIZATION.as_str());
             Ok((HeaderName::from_static(name), value))
         };
         signed.into_iter().map(header).collect()
+    }
+}
+
+/// The parts of a request that a signature covers, each already in its canonical form.
+pub struct CanonicalRequest<'r> {
+    pub method: &'r str,
+    pub path: &'r str,
+    pub query: &'r str,
+    /// Sorted by name.
+    pub headers: &'r [(&'r str, String)],
+    pub payload_hash: &'r str,
+}
+
+impl CanonicalRequest<'_> {
+    fn header_names(&self) -> String {
+        self.headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";")
+    }
+}
+
+/// A key that is derived for one service and time.
+pub struct SigningKey {
+    /// The value of `x-amz-date`.
+    pub date: String,
+    /// The access key id and the scope.
+    pub credential: String,
+    scope: String,
+    key: Vec<u8>,
+}
+
+impl SigningKey {
+    /// The value of the `Authorization` header.
+    pub fn authorization(&self, request: &CanonicalRequest<'_>) -> String {
+        let names = request.header_names();
+        let signature = self.sign_request(request);
+        format!("AWS4-HMAC-SHA256 Credential={}, SignedHeaders={names}, Signature={signature}", self.credential)
+    }
+
+    /// The signature of a request, in hexadecimal.
+    pub fn sign_request(&self, request: &CanonicalRequest<'_>) -> String {
+        let CanonicalRequest { method, path, query, headers, payload_hash } = request;
+        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{}\n{payload_hash}", request.header_names());
+
+        let hash = hex::encode(Sha256::digest(canonical));
+        self.sign_text(&format!("AWS4-HMAC-SHA256\n{}\n{}\n{hash}", self.date, self.scope))
+    }
+
+    /// The signature of a text such as the policy of a form, in hexadecimal.
+    pub fn sign_text(&self, text: &str) -> String {
+        hex::encode(hmac(&self.key, text))
     }
 }
 

@@ -39,7 +39,7 @@ const CRATES: [(&str, &[&str]); 34] = [
     ("cell/s3", &[SHARED, "cell-limits cell-index cell-admission cell-ops"]),
     ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
     ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
-    ("cell", &[SHARED, CELL, "router"]),
+    ("cell", &[SHARED, CELL, "router s3-client"]),
     // Only for operators, so that a change to their API recompiles neither the router nor the cell.
     ("control-plane/api", &["model"]),
     ("control-plane/hosting", &["api model service"]),

@@ -1,10 +1,10 @@
 //! An S3 client that sends exactly the bytes it is given, so that a test can send invalid requests.
 
+use bulkhead_s3_client::{CanonicalRequest, Signer, SigningKey};
 use bulkhead_service::Env;
-use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use std::{net::SocketAddr, time::SystemTime};
-use time::{Duration, OffsetDateTime, macros::format_description};
+use time::Duration;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -132,59 +132,67 @@ impl Client {
         (!answer.is_empty()).then(|| Answer::parse(&answer))
     }
 
-    fn date(&self) -> String {
-        let now = OffsetDateTime::from(SystemTime::from(self.env.clock.wall())) + self.skew;
-        let format = format_description!("[year][month][day]T[hour][minute][second]Z");
-        now.format(format).expect("a date of this century")
+    fn signing_key(&self) -> SigningKey {
+        let signer = Signer {
+            region: "us-east-1".into(),
+            access_key_id: self.access_key.clone(),
+            secret_access_key: self.secret.clone(),
+        };
+        let now = SystemTime::from(self.env.clock.wall()) + self.skew;
+        signer.signing_key(self.service, now.into())
     }
 
     /// The head of a signed request that announces `content_length` bytes.
     pub fn signed_head(&self, ask: &Ask, content_length: usize) -> String {
-        let date = self.date();
+        let key = self.signing_key();
         let payload = ask.payload.map_or_else(|| hex::encode(Sha256::digest(&ask.body)), str::to_owned);
         let mut headers = ask.headers.clone();
         headers.push(("host", self.address.to_string()));
-        headers.push(("x-amz-date", date.clone()));
+        headers.push(("x-amz-date", key.date.clone()));
         headers.push(("x-amz-content-sha256", payload.clone()));
         headers.sort_unstable();
-        let names: Vec<&str> = headers.iter().map(|(name, _)| *name).collect();
-        let names = names.join(";");
         let (path, query) = ask.target.split_once('?').unwrap_or((&ask.target, ""));
         let one_space = |value: &str| value.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{}\n", one_space(value))).collect();
-        let canonical = format!("{}\n{path}\n{}\n{lines}\n{names}\n{payload}", ask.method, canonical_query(query));
-        let signature = self.signature(&date, &canonical);
-        let scope = self.scope(&date);
+        let authorization = key.authorization(&CanonicalRequest {
+            method: ask.method,
+            path,
+            query: &canonical_query(query),
+            headers: &headers.iter().map(|(name, value)| (*name, one_space(value))).collect::<Vec<_>>(),
+            payload_hash: &payload,
+        });
         let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         format!(
-            "{} {} HTTP/1.1\r\n{lines}authorization: AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, \
-             Signature={signature}\r\ncontent-length: {content_length}\r\nconnection: close\r\n\r\n",
-            ask.method, ask.target, self.access_key
+            "{} {} HTTP/1.1\r\n{lines}authorization: {authorization}\r\n\
+             content-length: {content_length}\r\nconnection: close\r\n\r\n",
+            ask.method, ask.target
         )
     }
 
     /// A presigned target, valid for `seconds`.
     pub fn presign(&self, method: &str, path: &str, seconds: i64) -> String {
-        let date = self.date();
-        let credential = format!("{}/{}", self.access_key, self.scope(&date)).replace('/', "%2F");
+        let key = self.signing_key();
+        let date = &key.date;
+        let credential = key.credential.replace('/', "%2F");
         let query = format!(
             "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={date}&X-Amz-Expires={seconds}\
              &X-Amz-SignedHeaders=host"
         );
-        let canonical = format!("{method}\n{path}\n{query}\nhost:{}\n\nhost\nUNSIGNED-PAYLOAD", self.address);
-        format!("{path}?{query}&X-Amz-Signature={}", self.signature(&date, &canonical))
+        let headers = &[("host", self.address.to_string())];
+        let request = CanonicalRequest { method, path, query: &query, headers, payload_hash: "UNSIGNED-PAYLOAD" };
+        format!("{path}?{query}&X-Amz-Signature={}", key.sign_request(&request))
     }
 
     /// The fields that sign a form's policy, with the conditions that they need. `policy` makes the document from those conditions.
     pub fn sign_form(&self, policy: impl FnOnce(&str) -> String) -> Vec<(&'static str, String)> {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
-        let date = self.date();
-        let credential = format!("{}/{}", self.access_key, self.scope(&date));
+        let key = self.signing_key();
+        let date = key.date.clone();
+        let credential = key.credential.clone();
         let own = format!(
             r#"{{"x-amz-algorithm": "AWS4-HMAC-SHA256"}}, {{"x-amz-credential": "{credential}"}}, {{"x-amz-date": "{date}"}}"#
         );
         let policy = STANDARD.encode(policy(&own));
-        let signature = hex::encode(hmac(&self.key(&date), &policy));
+        let signature = key.sign_text(&policy);
         let algorithm = "AWS4-HMAC-SHA256".to_owned();
         vec![
             ("x-amz-algorithm", algorithm),
@@ -193,21 +201,6 @@ impl Client {
             ("policy", policy),
             ("x-amz-signature", signature),
         ]
-    }
-
-    fn key(&self, date: &str) -> Vec<u8> {
-        let first = format!("AWS4{}", self.secret).into_bytes();
-        self.scope(date).split('/').fold(first, |key, part| hmac(&key, part))
-    }
-
-    fn scope(&self, date: &str) -> String {
-        format!("{}/us-east-1/{}/aws4_request", &date[..8], self.service)
-    }
-
-    fn signature(&self, date: &str, canonical: &str) -> String {
-        let scope = self.scope(date);
-        let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
-        hex::encode(hmac(&self.key(date), &text))
     }
 }
 
@@ -258,10 +251,4 @@ fn canonical_query(query: &str) -> String {
         .collect();
     pairs.sort_unstable();
     pairs.join("&")
-}
-
-fn hmac(key: &[u8], text: &str) -> Vec<u8> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
-    mac.update(text.as_bytes());
-    mac.finalize().into_bytes().to_vec()
 }

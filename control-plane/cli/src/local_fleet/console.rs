@@ -12,19 +12,15 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bulkhead_api::{CreateSession, CreatedSession};
 use bulkhead_control_plane::{
     access::endpoints::CREATE_SESSION,
-    s3::{Signer, responses},
+    s3::{Request, Signer, responses},
 };
-use bulkhead_service::{
-    client::{Client, full},
-    env::Clock,
-};
+use bulkhead_service::{client::Client, env::Clock};
 use http::Method;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use std::{error::Error, fs, time::Duration};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Serialize)]
 pub struct ConsoleLink {
@@ -133,12 +129,9 @@ async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error 
         env_file::parse(&saved).ok_or("dev.env has no access key")?;
     let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
     let (client, router) = (Client::new(None, None), layout.router_s3());
-    let form: &[u8] = b"Action=GetSignInSession&Version=2011-06-15";
-    let headers = [("host", router.to_string()), ("content-type", "application/x-www-form-urlencoded".into())];
-    let mut request = client.request(Method::POST, router, "/", full(form))?;
-    *request.headers_mut() =
-        signer.sign_for("sts", (&Method::POST, "/", ""), &headers, form, Clock::system().wall())?;
-    let response = client.call(request, TIMEOUT, RESPONSE_BYTES_MAX).await?;
+    let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
+        .header("content-type", "application/x-www-form-urlencoded");
+    let response = request.send(&signer, &client, router, Clock::system().wall(), TIMEOUT).await?;
     if !response.status().is_success() {
         // The router and the cell nest the message differently.
         let document = String::from_utf8_lossy(response.body());

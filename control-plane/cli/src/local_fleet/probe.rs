@@ -1,7 +1,7 @@
 //! One signed S3 request through the router, to check that clients are served.
 
 use super::env_file::Credentials;
-use bulkhead_control_plane::s3::Signer;
+use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::Timestamp;
 use bulkhead_service::client::Client;
 use http::{Method, StatusCode};
@@ -20,7 +20,7 @@ pub async fn list_buckets(
     let client = Client::new(None, None);
     let Credentials { access_key_id, secret_access_key } = credentials.clone();
     let signer = Signer { region: region.to_owned(), access_key_id, secret_access_key };
-    let sent = signer.send(&client, router, (Method::GET, "/", ""), &[], now, TIMEOUT).await;
+    let sent = Request::new(Method::GET, "", "").send(&signer, &client, router, now, TIMEOUT).await;
     let answer = sent.map_err(|error| error.to_string())?;
     if answer.status() == StatusCode::OK {
         return Ok(());

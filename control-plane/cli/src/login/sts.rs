@@ -2,10 +2,10 @@
 
 use super::console::{Console, ConsoleAddress, post_request, refusal};
 use crate::CliError;
-use bulkhead_control_plane::s3::Signer;
+use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
 use bulkhead_service::client::ClientError;
-use http::{HeaderMap, HeaderValue, Method, header::HOST};
+use http::{HeaderMap, HeaderValue, header::HOST};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -41,13 +41,12 @@ impl RoleCredentials {
         let Self { access_key_id, secret_access_key, session_token, .. } = self;
         let signer = Signer { region: "us-east-1".into(), access_key_id, secret_access_key };
         let form = "Action=RevokeSession&Version=2011-06-15";
-        // The console forwards requests with this host.
-        let headers = [("host", "console.invalid".to_owned()), ("x-amz-security-token", session_token)];
+        let request = Request::sts(form).session_token(Some(session_token));
 
         let console = console.connect()?;
         let failed = |error| console.failure("revoke it", &error);
-        let mut signed =
-            signer.sign_for("sts", (&Method::POST, "/", ""), &headers, form.as_bytes(), now).map_err(failed)?;
+        // The console forwards requests with this host.
+        let mut signed = request.signed_headers(&signer, "console.invalid", now).map_err(failed)?;
         signed.remove(HOST);
         send(&console, form.into(), signed).await.map(drop).map_err(failed)
     }

@@ -20,8 +20,8 @@ use crate::{
     },
     limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY, RECONCILE_INTERVAL, ROUTERS_PER_PROBE},
     monitoring::read::objectives,
-    rollouts::known_answers::{TestObject, element},
-    s3::Signer,
+    rollouts::known_answers::TestObject,
+    s3::{Signer, responses},
 };
 use bulkhead_api::health::{Health, Kind, Problem};
 use bulkhead_model::{CellId, certification::Slo, comparison, error_text::ProblemSubject, probe};
@@ -188,8 +188,8 @@ impl Prober {
         let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
         let (deadline, mut outcomes) = (clock.now() + PROBE_TIMEOUT, Vec::new());
         for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(STEPS).zip(objectives) {
-            let (began, (request, body)) = (clock.now(), object.request(kind));
-            let answer = signer.send(&self.client, address, request, body, clock.wall(), deadline - began).await;
+            let began = clock.now();
+            let answer = object.request(kind).send(signer, &self.client, address, clock.wall(), deadline - began).await;
             let took = clock.now() - began;
             if answer.as_ref().is_ok_and(|answer| answer.status() == StatusCode::FORBIDDEN) {
                 self.is_denied.store(true, Ordering::Relaxed);
@@ -261,7 +261,7 @@ impl Prober {
 /// An answer must be a success, and have what was just written.
 fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) -> Result<(), String> {
     if !answer.status().is_success() {
-        return Err(format!("{} {}", answer.status().as_u16(), element(answer.body(), "Code").next().unwrap_or("")));
+        return Err(format!("{} {}", answer.status().as_u16(), responses::error(answer.body()).code));
     }
     if object.is_right(kind, answer.body()) {
         Ok(())

@@ -44,6 +44,8 @@ enum PurgeError {
     Directory(#[from] DirectoryError),
     #[error("the cell returned {0} for {1}")]
     Answer(StatusCode, String),
+    #[error("the cell returned an invalid listing for {0}")]
+    InvalidListing(String),
     #[error("the purge is blocked by a version under object lock: {0}")]
     Locked(String),
     #[error("{0}")]
@@ -127,7 +129,11 @@ impl Purger {
                 self.paused.lock().insert(id, self.env.clock.now() + PURGE_LOCKED_PAUSE);
                 self.note(record, error.to_string()).await
             }
-            PurgeError::Cell(_) | PurgeError::Directory(_) | PurgeError::Answer(..) | PurgeError::Client(_) => Ok(()),
+            PurgeError::Cell(_)
+            | PurgeError::Directory(_)
+            | PurgeError::Answer(..)
+            | PurgeError::InvalidListing(_)
+            | PurgeError::Client(_) => Ok(()),
         }
     }
 

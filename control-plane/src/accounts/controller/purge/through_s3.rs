@@ -7,10 +7,14 @@ use super::{PurgeError, Purger};
 use crate::{
     directory::record::{Account, Cell},
     limits::{CELL_CALL_DEADLINE, PURGE_AT_ONCE, PURGE_PAGES},
-    s3::Signer,
+    s3::{
+        Request, Signer,
+        responses::{self, Listing},
+    },
     secrets,
 };
 use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey, error_text, text};
+use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use http::{Method, StatusCode};
 
@@ -45,8 +49,8 @@ impl Purger {
     }
 
     async fn buckets(&self, signer: &Signer, home: &Cell) -> Result<Vec<String>, PurgeError> {
-        let listed = self.ask(signer, home, Method::GET, "/", "").await?;
-        Ok(values(&listed, "Name"))
+        let listed = self.ask(signer, home, &Request::new(Method::GET, "", "")).await?;
+        responses::bucket_names(&listed).ok_or_else(|| PurgeError::InvalidListing("the account".into()))
     }
 
     /// Deletes some pages of a bucket's versions, and the bucket once it is empty.
@@ -58,20 +62,22 @@ impl Purger {
         home: &Cell,
         bucket: &str,
     ) -> Result<(), PurgeError> {
-        let path = format!("/{bucket}");
+        let list = Request::new(Method::GET, bucket, "")
+            .query("encoding-type", "url")
+            .query("max-keys", "1000")
+            .query("versions", "");
         for _ in 0..PURGE_PAGES {
-            let page = self.ask(signer, home, Method::GET, &path, "encoding-type=url&max-keys=1000&versions=").await?;
-            let found = versions(&page);
+            let page = self.ask(signer, home, &list).await?;
+            let found =
+                deletions(bucket, &page).ok_or_else(|| PurgeError::InvalidListing(format!("bucket {bucket}")))?;
             if found.is_empty() {
-                self.ask(signer, home, Method::DELETE, &path, "").await?;
+                self.ask(signer, home, &Request::new(Method::DELETE, bucket, "")).await?;
                 tracing::info!(account = %id, bucket, "purged");
                 return Ok(self.note(record, format!("deleted bucket {bucket}")).await?);
             }
             let count = found.len();
-            let deleted = stream::iter(found).map(|(key, version)| {
-                let (path, query) = (format!("{path}/{}", as_path(&key)), format!("versionId={version}"));
-                async move { self.ask(signer, home, Method::DELETE, &path, &query).await.map(|_| ()) }
-            });
+            let deleted =
+                stream::iter(found).map(|request| async move { self.ask(signer, home, &request).await.map(drop) });
             let outcomes: Vec<_> = deleted.buffer_unordered(PURGE_AT_ONCE).collect().await;
             outcomes.into_iter().collect::<Result<Vec<()>, _>>()?;
             self.note(record, format!("deleted {} from bucket {bucket}", text::count(count, "more object version")))
@@ -81,31 +87,21 @@ impl Purger {
     }
 
     /// Sends a request to one node after the other until one succeeds.
-    async fn ask(
-        &self,
-        signer: &Signer,
-        home: &Cell,
-        method: Method,
-        path: &str,
-        query: &str,
-    ) -> Result<String, PurgeError> {
-        let mut last = PurgeError::Answer(StatusCode::SERVICE_UNAVAILABLE, path.to_owned());
+    async fn ask(&self, signer: &Signer, home: &Cell, request: &Request) -> Result<Bytes, PurgeError> {
+        let mut last = PurgeError::Answer(StatusCode::SERVICE_UNAVAILABLE, request.path().to_owned());
         for node in &home.nodes {
             let now = self.env.clock.wall();
-            let what = (method.clone(), path, query);
-            match signer.send(&self.client, node.s3, what, &[], now, CELL_CALL_DEADLINE).await {
-                Ok(answer) if answer.status().is_success() => {
-                    return Ok(String::from_utf8_lossy(answer.body()).into_owned());
-                }
+            match request.send(signer, &self.client, node.s3, now, CELL_CALL_DEADLINE).await {
+                Ok(answer) if answer.status().is_success() => return Ok(answer.into_body()),
                 // An earlier attempt or another client deleted it.
-                Ok(answer) if answer.status() == StatusCode::NOT_FOUND && method == Method::DELETE => {
-                    return Ok(String::new());
+                Ok(answer) if answer.status() == StatusCode::NOT_FOUND && request.method() == Method::DELETE => {
+                    return Ok(Bytes::new());
                 }
                 Ok(answer) => {
-                    if let Some(why) = lock(answer.status(), &String::from_utf8_lossy(answer.body())) {
+                    if let Some(why) = lock(answer.status(), answer.body()) {
                         return Err(PurgeError::Locked(why));
                     }
-                    last = PurgeError::Answer(answer.status(), path.to_owned());
+                    last = PurgeError::Answer(answer.status(), request.path().to_owned());
                 }
                 Err(error) => last = error.into(),
             }
@@ -114,27 +110,19 @@ impl Purger {
     }
 }
 
-/// The text of every element of this name. Values are bucket names or URL-encoded keys, which need no XML unescaping.
-fn values(document: &str, element: &str) -> Vec<String> {
-    let (open, close) = (format!("<{element}>"), format!("</{element}>"));
-    let parts = document.split(open.as_str()).skip(1);
-    parts.filter_map(|part| part.split_once(close.as_str()).map(|(value, _)| value.to_owned())).collect()
-}
-
-/// Key and version id of every object and delete marker in a listing of versions.
-fn versions(listing: &str) -> Vec<(String, String)> {
-    values(listing, "Key").into_iter().zip(values(listing, "VersionId")).collect()
+/// The requests that delete every object and delete marker in a listing of versions. `None` if the listing is invalid.
+fn deletions(bucket: &str, listing: &[u8]) -> Option<Vec<Request>> {
+    let requests = Listing::parse(listing)?.files.into_iter().map(|version| {
+        let key = responses::decode_key(&version.key)?;
+        Some(Request::new(Method::DELETE, bucket, &key).query("versionId", &version.version_id))
+    });
+    requests.collect()
 }
 
 /// The message of an answer that refuses a deletion because of object lock. Its code is that of a wrong key.
-fn lock(status: StatusCode, body: &str) -> Option<String> {
-    let message = values(body, "Message").into_iter().next().filter(|_| status == StatusCode::FORBIDDEN);
+fn lock(status: StatusCode, body: &[u8]) -> Option<String> {
+    let message = Some(responses::error(body).message).filter(|_| status == StatusCode::FORBIDDEN);
     message.filter(|message| error_text::is_object_lock(message))
-}
-
-/// Converts a URL-encoded key of a listing to its form in a request path.
-fn as_path(key: &str) -> String {
-    key.replace('+', "%20").replace("%2F", "/").replace("%2f", "/")
 }
 
 #[cfg(test)]
@@ -142,24 +130,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_out_of_a_listing() {
-        let listing = "<R><Contents><Key>a%2Fb+c</Key></Contents><Contents><Key>d</Key></Contents></R>";
-        assert_eq!(values(listing, "Key"), ["a%2Fb+c", "d"]);
-        assert_eq!(as_path("a%2Fb+c%2B"), "a/b%20c%2B");
-        assert_eq!(values(listing, "Name"), Vec::<String>::new());
+    fn error_page_is_not_an_empty_listing() {
+        assert!(deletions("b", b"<html>Bad gateway</html>").is_none());
     }
 
     #[test]
     fn old_versions_and_delete_markers_are_found_and_a_lock_is_no_wrong_key() {
-        let listing = "<R><KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker><NextKeyMarker>b</NextKeyMarker>\
-                       <NextVersionIdMarker>0a</NextVersionIdMarker>\
-                       <Version><Key>a</Key><VersionId>null</VersionId></Version>\
-                       <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></R>";
-        let pairs = [("a", "null"), ("b", "0a")].map(|(key, version)| (key.to_owned(), version.to_owned()));
-        assert_eq!(versions(listing), pairs);
+        let listing = "<ListVersionsResult><KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker>\
+                       <NextKeyMarker>b</NextKeyMarker><NextVersionIdMarker>0a</NextVersionIdMarker>\
+                       <Version><Key>a%2Fb+c%2B</Key><VersionId>null</VersionId></Version>\
+                       <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></ListVersionsResult>";
+        let requests = deletions("b", listing.as_bytes()).expect("a listing");
+        let targets: Vec<_> = requests.iter().map(Request::target).collect();
+        assert_eq!(targets, ["/b/a/b%20c%2B?versionId=null", "/b/b?versionId=0a"]);
         let refusal = |why: &str| format!("<Error><Code>AccessDenied</Code><Message>{why}</Message></Error>");
         let locked = "Access Denied because object protected by object lock: this version is kept until Friday.";
-        assert_eq!(lock(StatusCode::FORBIDDEN, &refusal(locked)).as_deref(), Some(locked));
-        assert_eq!(lock(StatusCode::FORBIDDEN, &refusal("Access Denied")), None);
+        assert_eq!(lock(StatusCode::FORBIDDEN, refusal(locked).as_bytes()).as_deref(), Some(locked));
+        assert_eq!(lock(StatusCode::FORBIDDEN, refusal("Access Denied").as_bytes()), None);
     }
 }

@@ -14,13 +14,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_api::{BackupTarget, dates::time};
 use bulkhead_model::Timestamp;
 use bulkhead_s3_client::{
-    RESERVED, RESERVED_IN_PATH, Signer,
+    Request, Signer,
     responses::{Entry, Listing, S3Error, element, error, is_retryable, misdirection},
 };
 use bulkhead_service::{Env, client::OutsideClient, tls};
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
-use percent_encoding::utf8_percent_encode;
+use http::{Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 use std::{ops::Range, path::Path};
 
@@ -30,7 +29,6 @@ const PROBE: &str = "write-probe";
 pub struct Bucket {
     /// Scheme and host.
     origin: String,
-    host: String,
     /// `/BUCKET`, or empty if the host names the bucket.
     bucket_path: String,
     /// Empty, or ends with a slash.
@@ -45,7 +43,7 @@ pub struct Bucket {
 impl Bucket {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let (to, refused) = (&target.to, BackupError::Refused);
-        let Location { origin, host, bucket_path, prefix } =
+        let Location { origin, bucket_path, prefix } =
             Location::parse(to).ok_or_else(|| refused(format!("{FORMS}; http:// is allowed only for localhost")))?;
         let file = target
             .credentials_file
@@ -56,7 +54,6 @@ impl Bucket {
         let roots = origin.starts_with("https:").then(roots).transpose().map_err(|error| refused(error.to_string()))?;
         let mut opened = Self {
             origin,
-            host,
             bucket_path,
             prefix,
             credentials: Credentials::open(file, &target.signing_region, target.ca_file.as_deref(), env).await?,
@@ -86,7 +83,7 @@ impl Bucket {
         }
     }
 
-    /// Sends a request for a file, or for the bucket. `query` is sorted. Retries after a temporary error or a timeout.
+    /// Sends a request for a file, or for the bucket. Retries after a temporary error or a timeout.
     async fn send(
         &self,
         method: Method,
@@ -95,15 +92,14 @@ impl Bucket {
         headers: &[(&'static str, String)],
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), BackupError> {
-        let key = name.map(|name| format!("/{}{name}", self.prefix)).unwrap_or_default();
-        let path = format!("{}{}", self.bucket_path, utf8_percent_encode(&key, RESERVED_IN_PATH));
-        let path = if path.is_empty() { "/" } else { &path };
-        let query: Vec<_> =
-            query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, RESERVED))).collect();
-        let query = query.join("&");
+        let key = name.map(|name| format!("{}{name}", self.prefix)).unwrap_or_default();
+        let request = Request::new(method, self.bucket_path.trim_start_matches('/'), &key).body(body);
+        let request = query.iter().fold(request, |request, (name, value)| request.query(name, value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+
         let mut tries = 1;
         loop {
-            match self.attempt((&method, path, &query), headers, body.clone()).await {
+            match self.attempt(request.clone()).await {
                 Ok(answer) if !is_retryable(answer.status(), answer.body()) || tries >= STORE_TRIES => {
                     return match misdirection(&answer, &self.credentials.region) {
                         Some(why) => Err(BackupError::Unavailable(format!("{} returned {why}", self.origin))),
@@ -119,24 +115,17 @@ impl Bucket {
         }
     }
 
-    async fn attempt(
-        &self,
-        (method, path, query): (&Method, &str, &str),
-        headers: &[(&'static str, String)],
-        body: Bytes,
-    ) -> Result<Response<Bytes>, String> {
+    async fn attempt(&self, request: Request) -> Result<Response<Bytes>, String> {
         let key = self.credentials.current().await?;
-        let mut headers = [headers, &[("host", self.host.clone())]].concat();
-        headers.extend(key.session_token.map(|token| ("x-amz-security-token", token)));
+        let request = request.session_token(key.session_token);
         let region = self.credentials.region.clone();
         let signer = Signer { region, access_key_id: key.access_key_id, secret_access_key: key.secret_access_key };
-        let uri = format!("{}{path}{}{query}", self.origin, if query.is_empty() { "" } else { "?" });
-        let mut request =
-            Request::builder().method(method).uri(uri).body(body.clone()).map_err(|error| error.to_string())?;
-        let (method, path, query, now) = (method.clone(), path.to_owned(), query.to_owned(), self.env.clock.wall());
+        let origin = self.origin.clone();
+        let now = self.env.clock.wall();
+
         // Hashing a pack takes a while.
-        let signed = self.env.tasks.blocking(move || signer.sign((&method, &path, &query), &headers, &body, now)).await;
-        *request.headers_mut() = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let signed = self.env.tasks.blocking(move || request.sign(&signer, &origin, now)).await;
+        let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.client.call(request, STORE_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
     }
 

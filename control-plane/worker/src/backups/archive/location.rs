@@ -9,7 +9,6 @@ pub const FORMS: &str =
 pub struct Location {
     /// Scheme and host.
     pub origin: String,
-    pub host: String,
     /// `/BUCKET`, or empty if the host names the bucket.
     pub bucket_path: String,
     /// Empty, or ends with a slash.
@@ -32,7 +31,7 @@ impl Location {
             (!bucket.is_empty()).then(|| (format!("/{bucket}"), prefix))?
         };
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Some(Self { origin: format!("{scheme}://{host}"), host: host.to_string(), bucket_path, prefix })
+        Some(Self { origin: format!("{scheme}://{host}"), bucket_path, prefix })
     }
 }
 

@@ -1,0 +1,196 @@
+//! Builds requests whose path and query are encoded and sorted as Signature Version 4 requires.
+
+use crate::{RESERVED, Signer};
+use bulkhead_model::Timestamp;
+use bulkhead_service::client::{Client, ClientError, full};
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response};
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// A request that is not signed yet. Callers sign it again for each retry.
+#[derive(Clone)]
+pub struct Request {
+    service: &'static str,
+    method: Method,
+    /// Encoded.
+    path: String,
+    /// Encoded.
+    query: BTreeMap<String, String>,
+    headers: Vec<(&'static str, String)>,
+    body: Bytes,
+}
+
+impl Request {
+    /// A request to S3. `key` is empty to address the bucket. `bucket` is empty to list buckets, or if the host name
+    /// contains the bucket.
+    pub fn new(method: Method, bucket: &str, key: &str) -> Self {
+        let slash = if bucket.is_empty() || key.is_empty() { "" } else { "/" };
+        let path = format!("/{}{slash}{}", encode(bucket), utf8_percent_encode(key, RESERVED_IN_PATH));
+
+        Self { service: "s3", method, path, query: BTreeMap::new(), headers: Vec::new(), body: Bytes::new() }
+    }
+
+    /// A request to STS. `form` must be encoded.
+    pub fn sts(form: &'static str) -> Self {
+        Self { service: "sts", ..Self::new(Method::POST, "", "").body(form) }
+    }
+
+    /// Sets a query parameter.
+    pub fn query(mut self, name: &str, value: &str) -> Self {
+        self.query.insert(encode(name), encode(value));
+        self
+    }
+
+    /// Adds a header, which is signed. `name` must be in lower case.
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    /// Adds the token of temporary credentials.
+    pub fn session_token(mut self, token: Option<String>) -> Self {
+        self.headers.extend(token.map(|token| ("x-amz-security-token", token)));
+        self
+    }
+
+    pub fn body(self, body: impl Into<Bytes>) -> Self {
+        Self { body: body.into(), ..self }
+    }
+
+    pub fn method(&self) -> &Method {
+        &self.method
+    }
+
+    /// The encoded path.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The names of the query parameters that have no value, such as `uploads`.
+    pub fn valueless_parameters(&self) -> impl Iterator<Item = &str> {
+        self.query.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| name.as_str())
+    }
+
+    /// The path and the query.
+    pub fn target(&self) -> String {
+        if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query_string()) }
+    }
+
+    /// All headers of the request, including `host` and the signature.
+    ///
+    /// # Errors
+    /// If a header or the access key id contains a character that HTTP does not allow.
+    pub fn signed_headers(&self, signer: &Signer, host: &str, now: Timestamp) -> Result<HeaderMap, ClientError> {
+        let mut headers = self.headers.clone();
+        headers.push(("host", host.to_owned()));
+
+        signer.sign_for(self.service, (&self.method, &self.path, &self.query_string()), &headers, &self.body, now)
+    }
+
+    /// The signed request for the store at `origin`, such as `https://s3.example.org`.
+    ///
+    /// # Errors
+    /// If the URL or a header is invalid.
+    pub fn sign(&self, signer: &Signer, origin: &str, now: Timestamp) -> Result<http::Request<Bytes>, ClientError> {
+        let unusable = |why: String| ClientError::Unusable(why);
+        let (_, host) = origin.split_once("://").ok_or_else(|| unusable(format!("{origin} has no scheme")))?;
+
+        let builder = http::Request::builder().method(&self.method).uri(format!("{origin}{}", self.target()));
+        let mut request = builder.body(self.body.clone()).map_err(|error| unusable(error.to_string()))?;
+        *request.headers_mut() = self.signed_headers(signer, host, now)?;
+
+        Ok(request)
+    }
+
+    /// Signs the request and sends it once to a router or node. Returns the response, whatever its status.
+    ///
+    /// # Errors
+    /// If there is no response within `timeout`.
+    pub async fn send(
+        &self,
+        signer: &Signer,
+        client: &Client,
+        to: SocketAddr,
+        now: Timestamp,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, ClientError> {
+        let headers = self.signed_headers(signer, &to.to_string(), now)?;
+        let mut request = client.request(self.method.clone(), to, &self.target(), full(self.body.clone()))?;
+        request.headers_mut().extend(headers);
+
+        client.call(request, timeout, RESPONSE_BYTES_MAX).await
+    }
+
+    fn query_string(&self) -> String {
+        self.query.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
+    }
+}
+
+fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_is_encoded_and_only_keys_keep_their_slashes() {
+        for (bucket, key, expected) in [
+            ("", "", "/"),
+            ("b", "", "/b"),
+            ("", "k", "/k"),
+            ("b", "/a b+%?/../ü~/", "/b//a%20b%2B%25%3F/../%C3%BC~/"),
+            ("b/k?acl", "", "/b%2Fk%3Facl"),
+        ] {
+            assert_eq!(Request::new(Method::GET, bucket, key).target(), expected);
+        }
+    }
+
+    #[test]
+    fn query_is_encoded_and_sorted_by_name() {
+        let request = Request::new(Method::GET, "b", "").query("a-b", "x/y &=").query("versions", "").query("a", "1");
+
+        assert_eq!(request.target(), "/b?a=1&a-b=x%2Fy%20%26%3D&versions=");
+        assert_eq!(request.valueless_parameters().collect::<Vec<_>>(), ["versions"]);
+    }
+
+    /// The examples are from "Authenticating Requests: Using the Authorization Header" in the documentation of S3.
+    #[test]
+    fn documented_requests_have_the_documented_signatures() {
+        let signer = Signer {
+            region: "us-east-1".into(),
+            access_key_id: "AKIAIOSFODNN7EXAMPLE".into(),
+            secret_access_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
+        };
+        let list = Request::new(Method::GET, "", "").query("prefix", "J").query("max-keys", "2");
+        let get = Request::new(Method::GET, "", "test.txt").header("range", "bytes=0-9");
+
+        for (request, signature) in [
+            (list, "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"),
+            (get, "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41"),
+        ] {
+            let signed = request.sign(&signer, "https://examplebucket.s3.amazonaws.com", Timestamp(1_369_353_600_000));
+            let signed = signed.expect("a valid request");
+            let authorization = &signed.headers()["authorization"];
+
+            assert!(authorization.is_sensitive());
+            assert!(authorization.to_str().expect("ASCII").ends_with(signature));
+        }
+    }
+
+    #[test]
+    fn sts_request_signs_its_service_and_session_token() {
+        let request = Request::sts("Action=RevokeSession").session_token(Some("token".into()));
+
+        let headers = request.signed_headers(&Signer::of_probes("secret".into()), "host", Timestamp(0)).expect("valid");
+
+        let expected = "/sts/aws4_request, SignedHeaders=host;x-amz-content-sha256;x-amz-date;x-amz-security-token,";
+        assert!(headers["authorization"].to_str().expect("ASCII").contains(expected));
+        assert_eq!(headers["x-amz-security-token"], "token");
+    }
+}
