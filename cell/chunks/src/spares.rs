@@ -1,4 +1,4 @@
-//! Files with written blocks, kept to become new extents: removed extents, and one that is filled with zeros after a burst. See [ADR 30](../../../docs/internals/adr/0030-emptied-extents-become-new-ones.md).
+//! Files with written blocks, kept to become new extents: removed extents, and one that is filled with zeros after a burst. See [ADR 30](../../../docs/internals/adr/0030-reuse-emptied-extent-files.md).
 //!
 //! - A spare has the name of an unfinished extent. A restart keeps such files, and older builds remove them.
 //! - Old records in it are never taken for new ones: see [`crate::format`].

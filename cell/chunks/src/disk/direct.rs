@@ -1,4 +1,4 @@
-//! Direct I/O (`O_DIRECT`), which bypasses the page cache: see [ADR 16](../../../../docs/internals/adr/0016-chunks-past-the-page-cache.md).
+//! Direct I/O (`O_DIRECT`), which bypasses the page cache: see [ADR 16](../../../../docs/internals/adr/0016-write-chunks-with-direct-io.md).
 //!
 //! Writes whole pages only, through an aligned buffer that a disk's files share. Does not make them durable: a sync must follow, as after
 //! any write.
