@@ -71,7 +71,9 @@ async fn measure(arguments: &Arguments, len: u32, writers: usize) -> anyhow::Res
     env.rng.fill(&mut noise);
     let noise = Bytes::from(noise);
     let writing = (0..writers).map(|writer| {
-        let (store, env, noise) = (Arc::clone(&store), env.clone(), noise.clone());
+        let store = Arc::clone(&store);
+        let env = env.clone();
+        let noise = noise.clone();
         async move {
             let mut latencies = Vec::new();
             while env.clock.now() < end {

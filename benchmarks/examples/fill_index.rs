@@ -86,10 +86,8 @@ fn nodes(cell: &Path) -> anyhow::Result<Vec<Config>> {
 }
 
 async fn fill(node: &Config, arguments: &Arguments) -> anyhow::Result<()> {
-    let (sizes, machine) = (
-        &node.blueprint.sizes,
-        Arc::new(Index::new(node.blueprint.capacity.clone()).with_erasure(node.blueprint.erasure())),
-    );
+    let sizes = &node.blueprint.sizes;
+    let machine = Arc::new(Index::new(node.blueprint.capacity.clone()).with_erasure(node.blueprint.erasure()));
     let cache = usize::try_from(sizes.index_cache_bytes)?;
     let resources = bulkhead_replica::Resources::of(&node.blueprint);
     let mut state =

@@ -102,7 +102,8 @@ struct Cost {
 }
 
 fn measured(requests: u64, run: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
-    let (cpu, read) = (cpu_ms()?, BlocksRead::by_this_thread());
+    let cpu = cpu_ms()?;
+    let read = BlocksRead::by_this_thread();
     run(requests)?;
     let each = |all: u64| all as f64 / requests.max(1) as f64;
     Ok(Cost {
@@ -137,14 +138,16 @@ impl Cell {
         let capacity = bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev.capacity };
         let machine = Arc::new(Index::new(capacity));
         let state = Unreplicated::open(dir, machine, cache, Default::default(), dev.sizes.checkpoint_log_bytes)?;
-        let (bucket, epoch) = (BucketId(0), UploadEpoch(0));
+        let bucket = BucketId(0);
+        let epoch = UploadEpoch(0);
         let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, objects: 0, puts: 0 };
         let commands = vec![put_account(0, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
         let done = cell.run(commands)?;
         let [Done::Ok, Done::EpochOpened { epoch }, Done::BucketCreated { bucket }] = done.as_slice() else {
             anyhow::bail!("account, epoch and bucket are made, not {done:?}")
         };
-        (cell.epoch, cell.bucket) = (*epoch, *bucket);
+        cell.epoch = *epoch;
+        cell.bucket = *bucket;
         Ok(cell)
     }
 
@@ -211,7 +214,8 @@ impl Cell {
     /// GETs random objects.
     fn get(&mut self, requests: u64) -> anyhow::Result<()> {
         for _ in 0..requests {
-            let (view, key) = (IndexView::new(self.state.view()), key(self.rng.below(self.objects)));
+            let view = IndexView::new(self.state.view());
+            let key = key(self.rng.below(self.objects));
             let bucket = view.bucket(BUCKET)?.context("the bucket exists")?;
             let object = view.object(bucket.id, &key)?.with_context(|| format!("{key} was acknowledged"))?;
             let Layout::Inline(blob) = object.layout else { anyhow::bail!("{key} was written into the index") };

@@ -38,9 +38,14 @@ fn store() -> MemoryStore {
 }
 
 fn main() -> Result<(), StoreError> {
-    let (store, clock) = (store(), Clock::system());
+    let store = store();
+    let clock = Clock::system();
     for delimiter in [None, Some("/")] {
-        let (begun, mut pages, mut shown, mut touched, mut after) = (clock.now(), 0, 0, 0, None::<String>);
+        let begun = clock.now();
+        let mut pages = 0;
+        let mut shown = 0;
+        let mut touched = 0;
+        let mut after = None::<String>;
         loop {
             let query = ListQuery { prefix: "", delimiter, after: after.as_deref(), max_keys: 1_000 };
             let page = list_objects(&store, BUCKET, &query)?;

@@ -19,7 +19,8 @@ async fn main() {
     let leader = cluster.leader().await;
     let replica = &cluster.node(leader.0).replica;
     let value = "x".repeat(BYTES);
-    let (started, syncs) = (now(), replica.log_syncs());
+    let started = now();
+    let syncs = replica.log_syncs();
     let proposers = (0..PROPOSERS).map(|proposer| {
         let value = &value;
         async move {
@@ -35,7 +36,8 @@ async fn main() {
     });
     let mut latencies: Vec<Duration> = futures::future::join_all(proposers).await.into_iter().flatten().collect();
     latencies.sort();
-    let (elapsed, syncs) = (started.elapsed(), replica.log_syncs() - syncs);
+    let elapsed = started.elapsed();
+    let syncs = replica.log_syncs() - syncs;
     let at = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
     let count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
     println!("{PROPOSERS} proposers of {BYTES} bytes, 3 replicas in this process, {} s", elapsed.as_secs());

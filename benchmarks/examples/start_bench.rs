@@ -46,7 +46,8 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Arguments { chunks, disks, seek_ms, bytes_per_second } = Arguments::parse();
-    let (root, env) = (tempfile::tempdir()?, Env::system());
+    let root = tempfile::tempdir()?;
+    let env = Env::system();
     let mut dirs: Vec<PathBuf> = (0..disks).map(|disk| root.path().join(disk.to_string())).collect();
     dirs.iter().try_for_each(fs::create_dir)?;
     let extents = chunks.div_ceil(CHUNKS_PER_EXTENT);
@@ -56,9 +57,11 @@ async fn main() -> anyhow::Result<()> {
 
     let directories = Directories { first: dirs.remove(0), further: dirs, chunks_on_first: true };
     let opener = slowed(Speed { bytes_per_second, seek: Duration::from_millis(seek_ms) }, env.clone());
-    let (memory_before, began) = (resident_bytes()?, env.clock.now());
+    let memory_before = resident_bytes()?;
+    let began = env.clock.now();
     let store = LocalStore::open_disks(CONFIG, directories, opener, &env).await?;
-    let (took, memory) = (env.clock.now() - began, resident_bytes()?.saturating_sub(memory_before));
+    let took = env.clock.now() - began;
+    let memory = resident_bytes()?.saturating_sub(memory_before);
 
     let chunks = u64::from(extents) * u64::from(CHUNKS_PER_EXTENT);
     ensure!(chunks > 0 && (0..chunks).all(|number| store.has(chunk_id(number))), "the store lacks some chunks");
@@ -75,14 +78,16 @@ fn chunk_id(number: u64) -> ChunkId {
 }
 
 fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
-    let (account, count) = (AccountId::new(AccountId::FIRST)?, u64::from(CHUNKS_PER_EXTENT));
+    let account = AccountId::new(AccountId::FIRST)?;
+    let count = u64::from(CHUNKS_PER_EXTENT);
     let offset = |position| PAGE_BYTES + position * record_bytes(CONFIG.chunk_bytes);
     let entry = |position| {
         let id = chunk_id(u64::from(extent) * count + position);
         let head = RecordHead { id, account, len: CONFIG.chunk_bytes, table_crc: 0 };
         FooterEntry { head, offset: offset(position) }
     };
-    let (entries, nonce): (Vec<_>, _) = ((0..count).map(entry).collect(), u64::from(extent));
+    let entries: Vec<_> = (0..count).map(entry).collect();
+    let nonce = u64::from(extent);
     let file = File::create(dir.join(ExtentId(extent).to_string()))?;
     file.write_all_at(&ExtentHeader { node: CONFIG.node, extent, nonce }.encode(), 0)?;
     Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(count)), offset(count))?)

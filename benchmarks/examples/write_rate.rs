@@ -57,7 +57,8 @@ fn main() -> anyhow::Result<()> {
     let Arguments { rate, minutes } = Arguments::parse();
     let mut blueprint = Blueprint::parse(include_str!("../../blueprints/aws-small.toml"))?;
     blueprint.capacity.puts_per_second = rate;
-    let (dir, resources) = (tempfile::tempdir()?, Resources::of(&blueprint));
+    let dir = tempfile::tempdir()?;
+    let resources = Resources::of(&blueprint);
     let index = Arc::new(Index::new(blueprint.capacity));
     let mut state =
         Unreplicated::open(dir.path(), index, CACHE_BYTES, resources, blueprint.sizes.checkpoint_log_bytes)?;
@@ -70,7 +71,8 @@ fn main() -> anyhow::Result<()> {
     let mut commands = World::new();
     commands.epoch = epoch;
 
-    let (started, tick_seconds) = (Clock::system().now(), (TICK + TICK_LOOK).as_secs());
+    let started = Clock::system().now();
+    let tick_seconds = (TICK + TICK_LOOK).as_secs();
     println!("minute      PUTs  recorded outcomes  real seconds");
     for second in 1..=minutes * 60 {
         for first in (0..rate).step_by(BATCH) {

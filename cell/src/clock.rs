@@ -32,14 +32,17 @@ pub fn is_settled(own: Timestamp, others: &[Timestamp], voters: usize) -> bool {
 
 /// Keeps this node's time equal to the cell's, until the node stops. Until it knows that time, no request is refused for its age.
 pub async fn run(replica: Replica, env: Env) {
-    let (stopping, mut clocks) = (env.tasks.stopping(), replica.clocks());
-    let (mut until_now, mut was_wrong) = (None, false);
+    let stopping = env.tasks.stopping();
+    let mut clocks = replica.clocks();
+    let mut until_now = None;
+    let mut was_wrong = false;
     if replica.status().members.len() != 1 {
         env.clock.doubt();
     }
     // The nodes tell each other the time in their reports.
     while let Some(Ok(())) = stopping.run_until_cancelled(clocks.changed()).await {
-        let (own, others) = (env.clock.machine(), clocks.borrow_and_update().clone());
+        let own = env.clock.machine();
+        let others = clocks.borrow_and_update().clone();
         if until_now.is_none() && !is_settled(own, &others, replica.status().voters.len()) {
             if !others.is_empty() {
                 tracing::warn!(
@@ -58,7 +61,8 @@ pub async fn run(replica: Replica, env: Env) {
             tracing::warn!(?own, ?agreed, "this machine's clock is wrong: the time of the cell is used");
         }
         env.clock.agree(agreed);
-        (until_now, was_wrong) = (Some(agreed), is_wrong);
+        until_now = Some(agreed);
+        was_wrong = is_wrong;
     }
 }
 

@@ -132,7 +132,8 @@ impl Node {
         chunks.configure(&config.blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (routes, index) = Routes::start(&config, index, &wire, &env).await;
-        let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
+        let key = CellKey::new(config.cell_key);
+        let keyring = start_keys::keyring(&config, &index.local(), &env.tasks)?;
         let control_plane = control_plane(&config, &wire);
         let names = Names::new(control_plane.clone(), env.clock.clone());
         let admission = Admission::new(env.clock.clone(), config.blueprint.isolation.enabled);
@@ -239,7 +240,8 @@ async fn serve(
     services: Services,
     endpoint: &Arc<PublicEndpoint>,
 ) -> Result<Vec<Running>, StartError> {
-    let (file, cell) = (&config.file, services.admin.calls.clone());
+    let file = &config.file;
+    let cell = services.admin.calls.clone();
     // Simulated disks are not directories.
     if cell.env.tasks.simulated().is_none() {
         services.admin.jobs.start(AdoptDisks::new(services.admin.clone()));
@@ -306,7 +308,8 @@ async fn open_stores(
     env: &Env,
 ) -> Result<(Replica, ChunkStore, Option<StartRoom>), StartError> {
     let sizes = &config.blueprint.sizes;
-    let (local, replica) = (chunk_store(config.file.node, sizes), replica_config(config, sizes, wire));
+    let local = chunk_store(config.file.node, sizes);
+    let replica = replica_config(config, sizes, wire);
     let machine = Arc::new(Index::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
     let client = || Client::new(Some(&config.peer_token), wire.client());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
@@ -371,7 +374,8 @@ fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> Limiter {
     if !config.blueprint.isolation.enabled {
         return Limiter::new(Arc::new(|_| Limits::none()), env.clock.clone());
     }
-    let (index, defaults) = (index.clone(), config.blueprint.account_limits);
+    let index = index.clone();
+    let defaults = config.blueprint.account_limits;
     let source = move |account| match index.local().account_limits(account) {
         Ok(known) => known.limits.over(&defaults),
         Err(error) => {
@@ -464,7 +468,8 @@ pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
 }
 
 fn waits_for(cell: &NodeContext, limiter: &Limiter) -> health::Waits {
-    let (NodeContext { index, keyring, env, .. }, limiter) = (cell.clone(), limiter.clone());
+    let NodeContext { index, keyring, env, .. } = cell.clone();
+    let limiter = limiter.clone();
     let waits: health::Waits = Arc::new(move || {
         let replica = index.replica();
         let status = replica.status();

@@ -40,7 +40,8 @@ pub enum WrongKeys {
 /// # Errors
 /// Names the key that is wrong or lacking, and its file.
 pub fn keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result<Keyring, WrongKeys> {
-    let (cell_key, credentials) = (CellKey::new(config.cell_key), view.credentials(CREDENTIALS_TRIED)?);
+    let cell_key = CellKey::new(config.cell_key);
+    let credentials = view.credentials(CREDENTIALS_TRIED)?;
     if !credentials.is_empty() && credentials.iter().all(|(id, credential)| cell_key.open(id, credential).is_err()) {
         return Err(WrongKeys::CellKey { file: config.file.cell_key_file.clone() });
     }

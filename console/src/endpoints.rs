@@ -42,7 +42,8 @@ impl Endpoints {
     }
 
     pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, Failure> {
-        let (client, body) = (peer(&head), read_body(body, limits::FORM_BYTES_MAX).await?);
+        let client = peer(&head);
+        let body = read_body(body, limits::FORM_BYTES_MAX).await?;
         // With any other call, a tenant could control the response and claim another account.
         if body != IDENTITY_CALL || s3::target(&head.headers)? != "/" {
             return Err(Failure::invalid("the request must be a signed GetCallerIdentity call"));

@@ -126,7 +126,8 @@ impl Signer {
     }
 
     fn expires(&self, clock: &Clock) -> RenewalError {
-        let (file, expires_at) = (self.dir.join("ca.crt"), self.authority.expires_at);
+        let file = self.dir.join("ca.crt");
+        let expires_at = self.authority.expires_at;
         let file = file.display().to_string();
         RenewalError::Expires(expiry::describe(TlsPurpose::Authority, &file, expires_at, clock.machine()))
     }

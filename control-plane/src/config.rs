@@ -165,7 +165,8 @@ impl Config {
                 members.len()
             ));
         }
-        let (apis, nodes) = (self.apis(), members.len().max(1));
+        let apis = self.apis();
+        let nodes = members.len().max(1);
         // On hosts the members change, and are known only to the directory.
         let nodes = if matches!(self.provision, Provision::Hosts(_)) { apis.len() } else { nodes };
         if apis.len() != nodes || !(self.api.ip().is_unspecified() || apis.contains(&self.api)) {

@@ -134,7 +134,8 @@ impl Node {
         let directory = Directory::new(replica.clone(), env.clone());
         let provisioner =
             provisioner(&config, &directory, &env).simulated_by(simulated.map(|parts| (parts.nodes, parts.programs)));
-        let (own, apis) = (Process::ControlPlane { node: config.node }, config.apis());
+        let own = Process::ControlPlane { node: config.node };
+        let apis = config.apis();
         let others: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
         let certifier = Certifier::new(&config.certification, env.clock.clone())?;
@@ -207,7 +208,8 @@ impl Node {
 }
 
 fn tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
-    let (admin, machine) = (config::read_token(&config.token_file)?, config::read_token(&config.machine_token_file)?);
+    let admin = config::read_token(&config.token_file)?;
+    let machine = config::read_token(&config.machine_token_file)?;
     let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
     let beside = || config.machine_token_file.with_file_name("worker.token");
@@ -257,7 +259,8 @@ fn provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisioner
         tls: config.tls.clone(),
         rng: env.rng.clone(),
     };
-    let (key_file, blueprints) = (config.certification.key_file.clone(), config.blueprints.clone());
+    let key_file = config.certification.key_file.clone();
+    let blueprints = config.blueprints.clone();
     Provisioner::new(&config.provision, surroundings, blueprints, key_file, directory, env)
 }
 

@@ -181,7 +181,8 @@ async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
     stamp(2, "c1").await;
     for node in 1..=3 {
         assert_eq!(cells(node).await, names(&["c1"]), "as node {node} has it");
-        let (data, deadline) = (dir.path().join(format!("node-{node}")), Clock::system().now() + TIMEOUT);
+        let data = dir.path().join(format!("node-{node}"));
+        let deadline = Clock::system().now() + TIMEOUT;
         while BootstrapMode::of(&data).expect("readable").is_some() {
             assert!(Clock::system().now() < deadline, "node {node} would begin another fleet without its directory");
             tokio::task::yield_now().await;

@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn a_key_has_the_shape_that_s3_tools_expect() {
         let rng = Rng::from_seed(1);
-        let (id, secret) = (access_key_id(&rng), secret(&rng));
+        let id = access_key_id(&rng);
+        let secret = secret(&rng);
         assert!(id.as_str().starts_with("BK") && id.as_str().len() == 20, "{id}");
         assert!(secret.len() == 40 && secret.bytes().all(|b| b.is_ascii_alphanumeric()));
         assert_ne!(access_key_id(&rng), id);

@@ -308,7 +308,9 @@ pub fn tokens(env: &Env) -> Tokens {
 }
 
 async fn replica(dir: &TempDir, machine: Arc<dyn Machine>, env: &Env) -> Replica {
-    let (node, az, peer) = (NodeId(1), "az-a".parse().expect("a label"), loopback());
+    let node = NodeId(1);
+    let az = "az-a".parse().expect("a label");
+    let peer = loopback();
     let config = ReplicaConfig {
         dir: dir.path().join("directory"),
         node,

@@ -41,7 +41,8 @@ impl Authority {
             return Lookup::Refused;
         }
         // Read in this order, so that an old table is never taken for a current one.
-        let (is_current, table) = (self.table.is_whole(), self.table.load());
+        let is_current = self.table.is_whole();
+        let table = self.table.load();
         let soa = || zone.soa(table.version);
         let Some(label) = query.name.iter().rev().nth(zone.origin.iter().count()) else {
             return match query.query_type {

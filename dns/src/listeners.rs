@@ -17,7 +17,8 @@ use tokio::{
 
 /// Answers queries on `address` until shutdown.
 pub async fn start(env: &Env, address: SocketAddr, authority: &Arc<Authority>) -> io::Result<()> {
-    let (udp, tcp) = (UdpSocket::bind(address).await?, TcpListener::bind(address).await?);
+    let udp = UdpSocket::bind(address).await?;
+    let tcp = TcpListener::bind(address).await?;
     spawn_until_stopped(env, "dns udp", serve_udp(udp, Arc::clone(authority)));
     spawn_until_stopped(env, "dns tcp", serve_tcp(env.clone(), tcp, Arc::clone(authority)));
     Ok(())
@@ -36,7 +37,8 @@ async fn serve_udp(socket: UdpSocket, authority: Arc<Authority>) {
 }
 
 async fn serve_tcp(env: Env, listener: TcpListener, authority: Arc<Authority>) {
-    let (total, sources) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Sources::new(CONNECTIONS_PER_SOURCE_MAX));
+    let total = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let sources = Sources::new(CONNECTIONS_PER_SOURCE_MAX);
     loop {
         let Some((stream, client)) = pause_on_error(listener.accept().await).await else { continue };
         let Some(slots) = Arc::clone(&total).try_acquire_owned().ok().zip(sources.enter(client.ip())) else {

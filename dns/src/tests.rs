@@ -80,7 +80,8 @@ async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointSta
         Some(Fault::AddressReused) => cell_id(0),
         Some(Fault::NotReady) | None => cell_id(address.port()),
     };
-    let (node, ready) = (node_at(address.ip()), fault != Some(Fault::NotReady));
+    let node = node_at(address.ip());
+    let ready = fault != Some(Fault::NotReady);
     let status = format!(r#"{{"cell": "{cell}", "node": {node}, "http": "{address}", "ready": {ready}}}"#);
     Ok(serde_json::from_str(&status).expect("a status"))
 }
@@ -99,7 +100,8 @@ async fn settle() {
 impl Fleet {
     /// A fleet whose only account is in cell 1.
     fn new(cells: u16, nodes: u16) -> Self {
-        let (env, script) = (Env::for_tests(1), Arc::<Mutex<Script>>::default());
+        let env = Env::for_tests(1);
+        let script = Arc::<Mutex<Script>>::default();
         let cells = (1..=cells).map(|cell| (cell_id(cell), routes(cell, nodes))).collect();
         let table = Arc::new(Table::new(RoutingTable { cells, ..RoutingTable::default() }, Box::new(|_| {})));
         let shared = Arc::clone(&script);
@@ -108,7 +110,8 @@ impl Fleet {
             script.probes += 1;
             Box::pin(status(address, script.faults.get(&address).copied()))
         });
-        let (nodes, zone) = (Nodes::start(&env, Arc::clone(&table), probe), CurrentZone::default());
+        let nodes = Nodes::start(&env, Arc::clone(&table), probe);
+        let zone = CurrentZone::default();
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
         let fleet = Self { authority: Authority { zone, table, nodes, rng: env.rng }, script };
@@ -222,7 +225,8 @@ async fn only_a_current_table_proves_that_an_account_does_not_exist() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_response_requires_edns_or_tcp() {
-    let (fleet, mut request) = (Fleet::new(1, 3), request("zone.test.", RecordType::NS));
+    let fleet = Fleet::new(1, 3);
+    let mut request = request("zone.test.", RecordType::NS);
     assert!(fleet.send(&request, Transport::Udp).metadata.truncation);
     assert_eq!(fleet.send(&request, Transport::Tcp).answers.len(), 10);
     request.edns.insert(Edns::new()).set_max_payload(4096);
@@ -231,7 +235,8 @@ async fn a_large_response_requires_edns_or_tcp() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_requests_get_a_valid_response_and_responses_get_none() {
-    let (fleet, mut request) = (Fleet::new(1, 3), request(NAME, RecordType::AAAA));
+    let fleet = Fleet::new(1, 3);
+    let mut request = request(NAME, RecordType::AAAA);
     settle().await;
     let intact = request.set_edns(Edns::new()).to_vec().expect("a request");
     let code = |input: &[u8]| {

@@ -39,7 +39,9 @@ impl Zone {
     /// The SOA record. Its serial number is the low 32 bits of the routing table's version.
     pub fn soa(&self, version: u64) -> Record {
         // Conventional values. Only secondary servers use them, and the zone cannot be transferred.
-        let (refresh, retry, expire) = (7200, 900, 1_209_600);
+        let refresh = 7200;
+        let retry = 900;
+        let expire = 1_209_600;
         let primary = self.name_servers[0].clone();
         let soa = SOA::new(primary, self.contact.clone(), version as u32, refresh, retry, expire, SOA_TTL_SECONDS);
         Record::from_rdata(self.origin.clone(), SOA_TTL_SECONDS, RData::SOA(soa))
@@ -58,7 +60,8 @@ pub struct CurrentZone(Arc<RwLock<Option<Arc<Zone>>>>);
 impl CurrentZone {
     /// Starts with the zone saved in `data`, if there is a usable one.
     pub fn load(data: &Path) -> Self {
-        let (current, file) = (Self::default(), data.join(FILE));
+        let current = Self::default();
+        let file = data.join(FILE);
         match read(&file) {
             Ok(Some(zone)) => current.set(zone),
             Ok(None) => {}
@@ -97,7 +100,8 @@ impl CurrentZone {
         let definition = control_plane.json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_TIMEOUT).await?;
         self.set(Zone::new(&definition)?);
         if saved != Some(&definition) {
-            let (dir, text) = (data.to_owned(), serde_json::to_vec(&definition)?);
+            let dir = data.to_owned();
+            let text = serde_json::to_vec(&definition)?;
             let save = move || {
                 directory::make(&dir)?;
                 durable::replace(&dir.join(FILE), durable::ORDINARY, &text)

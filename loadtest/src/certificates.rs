@@ -64,7 +64,8 @@ pub fn verify(verify: &Verify) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(&verify.blueprint)
         .with_context(|| format!("reading {}", verify.blueprint.display()))?;
     let blueprint = Blueprint::parse(&text)?;
-    let (hash, key) = (blueprint.hash(), read_public(&verify.key)?);
+    let hash = blueprint.hash();
+    let key = read_public(&verify.key)?;
     let reference = verify.reference.as_deref().map(read).transpose()?;
     let band_percent = blueprint.certification.band_percent;
     let expected = Expectations {
@@ -88,7 +89,8 @@ pub fn verify(verify: &Verify) -> anyhow::Result<()> {
 /// # Errors
 /// When a figure lies outside the band.
 pub fn diff(diff: &Diff) -> anyhow::Result<()> {
-    let (reference, found) = (read(&diff.reference)?.statement, read(&diff.certificate)?.statement);
+    let reference = read(&diff.reference)?.statement;
+    let found = read(&diff.certificate)?.statement;
     if reference.blueprint_hash != found.blueprint_hash {
         println!(
             "the certificates belong to different blueprints: {} and {}",

@@ -154,7 +154,8 @@ pub struct Device {
 /// The counters of the block device that holds `path`.
 pub fn device(path: &Path) -> Option<Device> {
     let number = rustix::fs::stat(path).ok()?.st_dev;
-    let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+    let major = rustix::fs::major(number);
+    let minor = rustix::fs::minor(number);
     let link = format!("/sys/dev/block/{major}:{minor}");
     // The kernel counts flushes for the whole disk only.
     let stat = if Path::new(&format!("{link}/partition")).exists() {

@@ -43,7 +43,9 @@ pub struct TlsOptions {
 impl TlsOptions {
     /// The files, if given.
     pub fn files(&self) -> Option<TlsFiles> {
-        let (ca, certificate, key) = (self.tls_ca.clone()?, self.tls_cert.clone()?, self.tls_key.clone()?);
+        let ca = self.tls_ca.clone()?;
+        let certificate = self.tls_cert.clone()?;
+        let key = self.tls_key.clone()?;
         Some(TlsFiles { certificate, key, ca })
     }
 }

@@ -190,7 +190,8 @@ impl Fault {
     }
 
     fn query_xml(self, namespace: &str, code: &str, message: &str, request: RequestId) -> Response<Bytes> {
-        let (status, side) = (self.s3().0, self.query_side());
+        let status = self.s3().0;
+        let side = self.query_side();
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<ErrorResponse xmlns=\"{namespace}\"><Error><Type>{side}</Type><Code>{code}</Code><Message>"
         );

@@ -203,7 +203,8 @@ async fn begin(
     env.tasks.spawn("settings", Arc::clone(&fleet).then(env.clone(), follow));
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
     let router = Router::new(env.clone(), domains, saved_table(config), upstreams, settings);
-    let (table, upstreams) = (Arc::clone(&router.table), Arc::clone(&router.upstreams));
+    let table = Arc::clone(&router.table);
+    let upstreams = Arc::clone(&router.upstreams);
     let sync = Sync {
         env: env.clone(),
         table: Arc::clone(&table),
@@ -250,7 +251,8 @@ async fn public(
     let mut certificates = config.certificates.clone();
     if let Some(wanted) = &config.acme {
         let acme = Acme::open(wanted, data, control_plane.clone(), Arc::clone(fleet), env.clone());
-        let (acme, address) = (acme.map_err(StartError::Acme)?, wanted.listen);
+        let acme = acme.map_err(StartError::Acme)?;
+        let address = wanted.listen;
         let challenges = serve(env, address, Options::new("acme"), acme.challenges());
         challenges.await.map_err(|why| StartError::Listen { address, why })?;
         certificates.push(acme.files());

@@ -38,11 +38,13 @@ pub fn start<'a>(
     https: Option<Https<'a>>,
 ) -> BoxFuture<'a, Result<(Running, Option<Running>), StartError>> {
     // The handler is cloned for each request.
-    let (proxies, spelling) = (Arc::new(proxies.clone()), Arc::new(Spelling::of_s3()));
+    let proxies = Arc::new(proxies.clone());
+    let spelling = Arc::new(Spelling::of_s3());
     let name_client = move |request| proxies.name_client(request);
     let handler = Arc::clone(router).handler().map_response(move |answer| spelling.apply(answer));
     Box::pin(async move {
-        let (mut secure, mut redirect_to) = (None, None);
+        let mut secure = None;
+        let mut redirect_to = None;
         if let Some(Https { name, listen, certificates, redirect }) = https {
             let options = Options { name, tls: Some(Arc::clone(&certificates.server)), ..options.clone() };
             let serving = serve(&router.env, listen, options, handler.clone().map_request(name_client.clone()));

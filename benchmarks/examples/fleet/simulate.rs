@@ -188,7 +188,11 @@ pub fn run(fleet: &Fleet, env: &Env) -> anyhow::Result<Year> {
     }
     let chance = Chance(Rng::from_seed(fleet.seed));
     let grows = 1.0 - (-1.0 / fleet.growth_days).exp();
-    let (mut days, mut placed, mut refused, mut deciding, mut largest) = (Vec::new(), 0, 0, Duration::ZERO, 0.0_f64);
+    let mut days = Vec::new();
+    let mut placed = 0;
+    let mut refused = 0;
+    let mut deciding = Duration::ZERO;
+    let mut largest = 0.0_f64;
     for day in 0..DAYS {
         for look in 0..LOOKS {
             let slot = day * LOOKS + look;
@@ -214,7 +218,8 @@ pub fn run(fleet: &Fleet, env: &Env) -> anyhow::Result<Year> {
         }
         for cell in &mut state.cells {
             let more = cell.to_come * grows;
-            (cell.bytes, cell.to_come) = (cell.bytes + more, cell.to_come - more);
+            cell.bytes = cell.bytes + more;
+            cell.to_come = cell.to_come - more;
         }
         days.push(state.day(day + 1));
     }

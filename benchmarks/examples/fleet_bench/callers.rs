@@ -26,7 +26,9 @@ const DISCOVERY_EVERY: Duration = Duration::from_secs(20);
 
 /// Returns the version of each stand-in router's table.
 pub async fn start(fleet: &Arc<StandIns>, real: &Processes, routers: usize) -> Result<Vec<watch::Receiver<u64>>> {
-    let (env, token, version) = (&fleet.env, Token::new(TOKEN)?, real.router_version(fleet).await?);
+    let env = &fleet.env;
+    let token = Token::new(TOKEN)?;
+    let version = real.router_version(fleet).await?;
     let connect = || Endpoints::new(Client::new(Some(&token), None), &[real.api]);
     let (senders, versions): (Vec<_>, _) = (0..routers).map(|_| watch::channel(version)).unzip();
     for version in senders {
@@ -34,7 +36,8 @@ pub async fn start(fleet: &Arc<StandIns>, real: &Processes, routers: usize) -> R
         spawn(fleet, tls::report(Process::Router { admin: address }, Some(address), Vec::new, connect(), env.clone()));
         spawn(fleet, follow_table(Arc::clone(fleet), connect(), version));
     }
-    let (nodes, shared) = (fleet.cells.iter().flat_map(|cell| [Some(&cell.id); 3]), connect());
+    let nodes = fleet.cells.iter().flat_map(|cell| [Some(&cell.id); 3]);
+    let shared = connect();
     for (number, cell) in nodes.chain(vec![None; routers]).enumerate() {
         let settings = Live::open(&real.dir.path().join(format!("settings/{number}")), cell.cloned());
         spawn(fleet, settings.follow(connect(), env.clone()));

@@ -92,11 +92,12 @@ impl StandIns {
             let ids = (0..accounts).map(|n| AccountId::new(AccountId::FIRST + (n * cells + number) as u64 * step));
             let accounts = ids.collect::<Result<Vec<_>, _>>()?;
             let (nodes, objects, is_hung, observed, probed) = Default::default();
-            let (id, holdings) = (format!("c{number}").parse()?, records::holdings(&accounts));
+            let id = format!("c{number}").parse()?;
+            let holdings = records::holdings(&accounts);
             Ok(Cell { id, accounts, holdings, nodes, objects, is_hung, observed, probed })
         };
-        let (cells, blueprint_hash) =
-            ((1..=cells).map(cell).collect::<Result<_>>()?, Blueprint::parse(&blueprint)?.hash());
+        let cells = (1..=cells).map(cell).collect::<Result<_>>()?;
+        let blueprint_hash = Blueprint::parse(&blueprint)?.hash();
         Ok(Arc::new(Self { env, blueprint, blueprint_hash, cells, calls: Mutex::default() }))
     }
 
@@ -163,7 +164,8 @@ impl StandIns {
     }
 
     fn admin(&self, cell: &Cell, node: usize, head: &Parts, body: &[u8]) -> Result<Response> {
-        let (path, nodes) = (head.uri.path(), cell.nodes.get().context("the cell is starting")?);
+        let path = head.uri.path();
+        let nodes = cell.nodes.get().context("the cell is starting")?;
         self.count(path);
         // Bucket names end with the id of their account.
         let after: Option<AccountId> = head.uri.query().and_then(|query| query.rsplit(['=', '-']).next()?.parse().ok());

@@ -117,9 +117,11 @@ impl Bench {
 
     /// Repeats a check until it succeeds. Returns how long that took.
     async fn wait(&self, most: Duration, check: impl AsyncFn() -> Result<()>) -> Result<Duration> {
-        let (clock, began) = (&self.fleet.env.clock, self.fleet.env.clock.now());
+        let clock = &self.fleet.env.clock;
+        let began = self.fleet.env.clock.now();
         loop {
-            let (result, took) = (check().await, clock.now() - began);
+            let result = check().await;
+            let took = clock.now() - began;
             if result.is_ok() || took > most {
                 return result.map(|()| took);
             }
@@ -136,7 +138,8 @@ impl Bench {
 
     /// Fails if the leader has neglected a cell, because its CPU time would then be too low.
     async fn measure_idle(&self, time: Duration) -> Result<()> {
-        let (clock, cells) = (&self.fleet.env.clock, &self.fleet.cells[1..]);
+        let clock = &self.fleet.env.clock;
+        let cells = &self.fleet.cells[1..];
         let longest_gaps = || {
             let observed = cells.iter().map(|cell| cell.observed.lock().take_longest(clock.now())).max();
             let probed = cells.iter().map(|cell| cell.probed.lock().take_longest(clock.now())).max();
@@ -148,7 +151,8 @@ impl Bench {
         sleep(time).await;
         println!("  {:<44}{:.3} cores", "idle leader", (self.real.cpu_time()? - before).div_duration_f64(time));
         println!("  {:<44}{} MiB", "resident memory", self.real.memory_mib("VmRSS:")?);
-        let ((observed, probed), calls) = (longest_gaps(), self.fleet.calls.lock().clone());
+        let (observed, probed) = longest_gaps();
+        let calls = self.fleet.calls.lock().clone();
         show("longest gap between summaries of a cell", observed);
         show("longest gap between probes of a cell", probed);
         for (call, count) in &calls {
@@ -195,7 +199,8 @@ impl Bench {
     }
 
     async fn worst(&self, name: &str, run: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
-        let (clock, mut worst) = (&self.fleet.env.clock, Duration::ZERO);
+        let clock = &self.fleet.env.clock;
+        let mut worst = Duration::ZERO;
         for sample in 0..SAMPLES {
             let began = clock.now();
             run(sample).await?;

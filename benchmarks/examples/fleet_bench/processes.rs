@@ -34,7 +34,11 @@ impl Processes {
         let dir = tempfile::tempdir()?;
         let free = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK, 0))));
         let [api, peer, s3, router] = free.map(|listener| listener?.local_addr());
-        let (api, peer, s3, router, home) = (api?, peer?, s3?, router?, dir.path().display());
+        let api = api?;
+        let peer = peer?;
+        let s3 = s3?;
+        let router = router?;
+        let home = dir.path().display();
         // This provisioner leaves running nodes alone. Terraform itself is never started.
         let control_plane = format!(
             "node = 1
@@ -76,7 +80,8 @@ impl Processes {
         }
         let config = format!("--config={home}/control-plane.toml");
         let client = |token| Token::new(token).map(|token| Client::new(Some(&token), None));
-        let (admin, machine) = (client(ADMIN_TOKEN)?, client(TOKEN)?);
+        let admin = client(ADMIN_TOKEN)?;
+        let machine = client(TOKEN)?;
         let this = Self { bin: bin.into(), children: Vec::new(), dir, api, router, admin, machine };
         let mut restore = vec!["control-plane", "restore", "--from-cells", &config];
         restore.extend(nodes.iter().map(String::as_str));

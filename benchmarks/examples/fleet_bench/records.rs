@@ -48,7 +48,8 @@ pub fn bucket(account: AccountId) -> HeldBucket {
 pub fn holdings(accounts: &[AccountId]) -> HoldingsSum {
     let mut adder = Adder::default();
     for &id in accounts {
-        let (account, bucket) = (account(id), bucket(id));
+        let account = account(id);
+        let bucket = bucket(id);
         adder.account(id, account.epoch, 0, 0);
         adder.key(&account.keys[0], id);
         adder.bucket(&bucket.bucket, id, bucket.claim);
@@ -57,7 +58,8 @@ pub fn holdings(accounts: &[AccountId]) -> HoldingsSum {
 }
 
 pub fn usage(id: AccountId, bounds: &[Timestamp]) -> UsedAccount {
-    let (bytes, traffic) = (id.value() % 1_000_003, Traffic { reads: 100, writes: 10, ..Traffic::default() });
+    let bytes = id.value() % 1_000_003;
+    let traffic = Traffic { reads: 100, writes: 10, ..Traffic::default() };
     let period =
         |(&from, &to)| UsedPeriod { from, to, byte_hours: bytes, bytes, objects: 9, versions: 0, uploads: 0, traffic };
     let periods = bounds.iter().zip(bounds.iter().skip(1)).map(period).collect();
@@ -78,7 +80,8 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
     let accounts = cell.accounts.len() as u64;
     let replication_revision = Some(replication::revision(&replication::Sources::new()));
     let summary = |member: &Member| {
-        let (node, address) = (member.node, Some(member.peer));
+        let node = member.node;
+        let address = Some(member.peer);
         let status = NodeStatus {
             cell: cell.id.clone(),
             node,
@@ -141,7 +144,8 @@ pub fn nodes(fleet: &StandIns, cell: &Cell, addresses: &[SocketAddr]) -> Vec<Nod
 }
 
 fn storage(member: &Member) -> NodeStorage {
-    let (condition, (sync, read)) = (DiskCondition::Healthy, Default::default());
+    let condition = DiskCondition::Healthy;
+    let (sync, read) = Default::default();
     NodeStorage {
         node: member.node,
         az: member.az.clone(),
@@ -172,7 +176,8 @@ fn storage(member: &Member) -> NodeStorage {
 /// A signed certificate with invented figures, so that the control plane has one to verify.
 pub fn certificate(fleet: &StandIns, cell: &Cell) -> String {
     let figures = |phase| BANDED.iter().filter(|one| one.0 == phase).map(|one| (one.1.to_owned(), 1_000)).collect();
-    let (issued, (cpu_model, kernel)) = (fleet.env.clock.wall(), Default::default());
+    let issued = fleet.env.clock.wall();
+    let (cpu_model, kernel) = Default::default();
     let statement = Statement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),

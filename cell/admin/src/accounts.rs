@@ -30,7 +30,8 @@ pub(super) async fn put_document(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let (account, document): (_, AccountDocument) = (id(&account)?, json(&body)?);
+    let account = id(&account)?;
+    let document: AccountDocument = json(&body)?;
     admin.needs_format(FORMAT_OF_DOCUMENTS)?;
     admin.execute(Command::SetAccount(Box::new(desired_state(&admin, account, document)?))).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -41,10 +42,12 @@ pub(super) fn desired_state(
     account: AccountId,
     document: AccountDocument,
 ) -> Result<SetAccount, AdminError> {
-    let (limits, settings) = (limits(document.limits())?, settings(admin, document.settings()));
+    let limits = limits(document.limits())?;
+    let settings = settings(admin, document.settings());
     let AccountDocument { state, display_name, email, epoch, new_key, deleted_keys, .. } = document;
     let new_key = new_key.map(|key| sealed(admin, account, &key.id, &key.secret).map(|sealed| (key.id, sealed)));
-    let (creates, record) = (state == AccountState::Creating, Account { display_name, email, epoch });
+    let creates = state == AccountState::Creating;
+    let record = Account { display_name, email, epoch };
     Ok(SetAccount { account, creates, record, limits, settings, new_key: new_key.transpose()?, deleted_keys })
 }
 
@@ -118,7 +121,8 @@ pub(super) async fn put_key(
     Path((account, key)): Path<(String, String)>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
-    let (account, key): (AccountId, AccessKeyId) = (id(&account)?, id(&key)?);
+    let account: AccountId = id(&account)?;
+    let key: AccessKeyId = id(&key)?;
     let credential = sealed(&admin, account, &key, &json(&body)?)?;
     admin.execute(Command::PutCredential { key, credential }).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -129,7 +133,8 @@ pub(super) async fn delete_key(
     State(admin): State<Admin>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, AdminError> {
-    let (account, key) = (id(&account)?, id(&key)?);
+    let account = id(&account)?;
+    let key = id(&key)?;
     admin.execute(Command::DeleteCredential { key, account }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -164,7 +169,8 @@ pub(super) fn id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError>
 /// Parses a body. The error does not repeat its content, which may include a secret.
 pub(super) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
     serde_json::from_slice(body).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         let why = match error.classify() {
             serde_json::error::Category::Syntax | serde_json::error::Category::Eof => "is not JSON",
             serde_json::error::Category::Data | serde_json::error::Category::Io => "does not match the expected schema",

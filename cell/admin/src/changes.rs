@@ -10,7 +10,8 @@ use std::io;
 pub(super) async fn find(State(admin): State<Admin>, body: Bytes) -> Result<Json<FoundChanges>, AdminError> {
     let wanted: FindChanges = json(&body)?;
     let journals = admin.calls.journals.ok_or_else(|| AdminError::Missing("this node has no change journal".into()))?;
-    let (deadline, clock) = (admin.env.clock.now() + SEARCH_TIME, admin.env.clock);
+    let deadline = admin.env.clock.now() + SEARCH_TIME;
+    let clock = admin.env.clock;
     let found = admin.env.tasks.blocking(move || journals.changes.find(&wanted, || clock.now() < deadline)).await;
     let found = found.map_err(io::Error::other).flatten();
     Ok(Json(found.map_err(|error| OpError::Internal(format!("cannot read the change journal: {error}")))?))

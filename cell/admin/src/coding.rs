@@ -13,7 +13,8 @@ pub(super) fn figures(admin: &Admin) -> Option<CodingFigures> {
 
 fn read(admin: &Admin, scheme: Scheme) -> Result<CodingFigures, StoreError> {
     let view = admin.index.local();
-    let (usage, now) = (coding::usage(view.reader())?, view.time()?.max(admin.env.clock.wall()));
+    let usage = coding::usage(view.reader())?;
+    let now = view.time()?.max(admin.env.clock.wall());
     let first = Queue::Waiting.page(view.reader(), Queue::start(), 1)?.pop();
     let overdue_ms = first.and_then(|(due, _)| now.0.checked_sub(due.0));
     Ok(CodingFigures {

@@ -77,7 +77,8 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
     if !disks.iter().any(|disk| disk.path() == path && disk.is_in_service()) {
         return Err(AdminError::Invalid(format!("this node has no disk in service at {}", path.display())));
     }
-    let (chunks, stopping) = (admin.chunks.clone(), admin.env.tasks.stopping());
+    let chunks = admin.chunks.clone();
+    let stopping = admin.env.tasks.stopping();
     let refused = |error: DiskChangeError| AdminError::Invalid(error.to_string());
     if !disks.iter().any(|disk| disk.path() != path && disk.is_writable()) {
         let restore = local.forget_chunks(&path).map_err(refused)?;

@@ -112,7 +112,9 @@ fn disk(disk: &NodeDisk, gauges: &mut OptionalGauges) {
 }
 
 fn machine(admin: &Admin, gauges: &mut OptionalGauges) {
-    let (disk, jobs, now) = (admin.chunks.local().figures(), admin.figures.snapshot(), admin.env.clock.wall());
+    let disk = admin.chunks.local().figures();
+    let jobs = admin.figures.snapshot();
+    let now = admin.env.clock.wall();
     let seconds_left = storage::redundancy(admin).map_or(Some(0), |left| left.seconds_left);
     let age = |then: Timestamp| (now.0 as f64 - then.0 as f64) / 1e3;
     for (name, value) in [

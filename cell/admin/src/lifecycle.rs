@@ -20,7 +20,8 @@ pub(super) async fn show(State(admin): State<Admin>) -> Result<Json<CellLifecycl
 /// The last pass, and the buckets with rules up to `max` rules.
 fn reports<R: Reader>(view: &IndexView<R>, max: usize) -> Result<CellLifecycle, StoreError> {
     let mut answer = CellLifecycle { pass: pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
-    let (with_rules, mut rules) = (view.buckets_with_lifecycle(BucketId(0))?, 0);
+    let with_rules = view.buckets_with_lifecycle(BucketId(0))?;
+    let mut rules = 0;
     for (at, id) in with_rules.iter().enumerate() {
         let Some(state) = view.bucket_state(*id)? else { continue };
         let report = view.lifecycle_report(*id)?;

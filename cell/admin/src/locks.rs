@@ -46,7 +46,8 @@ fn search<R: Reader>(
     after: Option<&Place>,
     max: usize,
 ) -> Result<AccountLocks, StoreError> {
-    let (now, mut found) = (view.time()?, AccountLocks::default());
+    let now = view.time()?;
+    let mut found = AccountLocks::default();
     let next = lockable::walk(view, account, after, max, |object| add(&mut found, &object.marks, now))?;
     if after.is_none() {
         found.legal_holds = found.legal_holds.max(versions_with_unknown_locks(view, account)?);
@@ -128,7 +129,8 @@ mod tests {
     fn the_last_lock_is_found_whatever_the_size_of_an_answer() {
         let mut world = World::new();
         world.bucket("plain", 1);
-        let (first, second) = (locked_bucket(&mut world, "first"), locked_bucket(&mut world, "second"));
+        let first = locked_bucket(&mut world, "first");
+        let second = locked_bucket(&mut world, "second");
         let (long, compliance) = retained(&world, RetentionMode::Compliance, 9);
         let (short, _) = retained(&world, RetentionMode::Compliance, 5);
         let (bypassed, governance) = retained(&world, RetentionMode::Governance, 30);

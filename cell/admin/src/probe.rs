@@ -17,11 +17,14 @@ use bulkhead_model::{
 
 pub(super) async fn prepare(State(admin): State<Admin>) -> Result<Json<PutKey>, AdminError> {
     admin.needs_format(FORMAT_OF_DOCUMENTS)?;
-    let (account, key, name) = (AccountId::PROBE, probe::key(), probe::bucket(&admin.identity.cell));
+    let account = AccountId::PROBE;
+    let key = probe::key();
+    let name = probe::bucket(&admin.identity.cell);
     let secret = admin.cell_key.secret_of(&key);
     if admin.index.local().bucket(&name)?.is_none() {
         let credential = admin.cell_key.seal(&admin.env.rng, account, &key, &secret);
-        let (bytes, objects) = (Some(PROBE_BYTES_MAX), Some(PROBE_OBJECTS_MAX));
+        let bytes = Some(PROBE_BYTES_MAX);
+        let objects = Some(PROBE_OBJECTS_MAX);
         let whole = SetAccount {
             account,
             creates: true,

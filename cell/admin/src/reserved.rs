@@ -26,7 +26,8 @@ impl Reserved {
         if let Some((_, held)) = known.filter(|(at, _)| now.saturating_duration_since(*at) < RESERVED_FRESH) {
             return Some(held);
         }
-        let (index, default) = (admin.index.clone(), self.default);
+        let index = admin.index.clone();
+        let default = self.default;
         let counted = admin.env.tasks.blocking(move || index.local().reserved_unused(&default)).await;
         match counted {
             Ok(Ok(held)) => {

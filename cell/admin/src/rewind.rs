@@ -26,20 +26,24 @@ use bulkhead_moves::Presence;
 /// A view of an account that the cell serves.
 pub(super) async fn served(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
     admin.needs_format(FORMAT_OF_UNDO)?;
-    let (account, view) = (id(account)?, admin.index.read(admin.deadline()).await?);
+    let account = id(account)?;
+    let view = admin.index.read(admin.deadline()).await?;
     view.epoch(account)?.ok_or(AdminError::NotFound)?;
     Ok((account, view))
 }
 
 pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>) -> Result<Json<UndoLog>, AdminError> {
     admin.needs_format(FORMAT_OF_UNDO)?;
-    let (account, view) = (id(&account)?, admin.index.read(admin.deadline()).await?);
+    let account = id(&account)?;
+    let view = admin.index.read(admin.deadline()).await?;
     // A move may fence the account for a moment while a command waits for its rewind.
     if !matches!(residence::of(view.reader(), account)?.presence, Presence::Serving { .. } | Presence::Fenced { .. }) {
         return Err(AdminError::NotFound);
     }
-    let (reader, now) = (view.reader(), admin.env.clock.wall());
-    let (window, log) = (undo::window(reader, account)?, keys::undo::log(account).get(reader)?.unwrap_or_default());
+    let reader = view.reader();
+    let now = admin.env.clock.wall();
+    let window = undo::window(reader, account)?;
+    let log = keys::undo::log(account).get(reader)?.unwrap_or_default();
     Ok(Json(UndoLog {
         days: window.map_or(0, |window| window.days),
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
@@ -108,7 +112,8 @@ pub(super) async fn begin(
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     drop(view);
     let command = if admin.index.replica().version() >= V14 {
-        let (day_ms, managed_key) = (admin.calls.days.day().millis(), admin.calls.managed_key_id(account).await?);
+        let day_ms = admin.calls.days.day().millis();
+        let managed_key = admin.calls.managed_key_id(account).await?;
         Command::Rewind(RewindCommand::Begin { account, id, target, day_ms, managed_key })
     } else {
         Command::Undo(UndoCommand::BeginRewind { account, id, target })

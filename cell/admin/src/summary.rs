@@ -31,7 +31,8 @@ impl Summaries {
         let admin = Router::new()
             .route(SUMMARY_PATH, get(of_cell))
             .route_layer(from_fn_with_state(self.admin.clone(), fleet::check));
-        let (peer, state) = (Router::new().route(PEER_PATH, get(of_node)), Arc::new(self));
+        let peer = Router::new().route(PEER_PATH, get(of_node));
+        let state = Arc::new(self);
         [(admin, admin_token), (peer, peer_token)].map(|(routes, token)| {
             let tokens = Arc::<[Token]>::from([token]);
             routes.route_layer(from_fn_with_state(tokens, auth::require)).with_state(Arc::clone(&state))
@@ -40,7 +41,8 @@ impl Summaries {
 }
 
 async fn of_cell(State(sources): State<Arc<Summaries>>) -> Result<Json<CellSummary>, AdminError> {
-    let (group, mut calls) = (sources.admin.index.replica().status(), Vec::new());
+    let group = sources.admin.index.replica().status();
+    let mut calls = Vec::new();
     for member in group.members.iter().chain(&group.learners) {
         if member.node != sources.admin.identity.node {
             calls.push(sources.peers.json::<(), NodeSummary>(

@@ -28,9 +28,11 @@ fn members() -> Vec<Member> {
 
 /// Opens a chunk store on each disk. The topology has three nodes; those without a disk are down.
 pub async fn chunk_stores(disks: &[FaultyDisk], extent_bytes: u64, chunk_bytes: u32, env: &Env) -> Vec<ChunkStore> {
-    let (loopback, mut stores) = (Arc::new(Loopback::default()), Vec::new());
+    let loopback = Arc::new(Loopback::default());
+    let mut stores = Vec::new();
     for (node, disk) in (1..).map(NodeId).zip(disks) {
-        let (config, disk) = (LocalConfig { node, extent_bytes, chunk_bytes }, Arc::new(disk.clone()));
+        let config = LocalConfig { node, extent_bytes, chunk_bytes };
+        let disk = Arc::new(disk.clone());
         let store = ChunkStore::open(config, disk, loopback.clone(), env.clone()).await.expect("empty");
         store.set_topology(Topology::new(members()));
         loopback.add(node, Arc::clone(store.local()));

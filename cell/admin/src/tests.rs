@@ -45,14 +45,16 @@ pub(super) struct Node {
 impl Node {
     /// A node whose cell has no group yet.
     async fn fresh() -> Self {
-        let (env, dir) = (Env::for_tests(1), TempDir::new().expect("a temporary directory"));
+        let env = Env::for_tests(1);
+        let dir = TempDir::new().expect("a temporary directory");
         let local = LocalConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
         let disk = Arc::new(FaultyDisk::new(1, 1 << 40));
         let chunks = ChunkStore::open(local, disk, Arc::new(Loopback::default()), env.clone()).await.expect("empty");
         let capacity = Capacity::holding(1 << 30, 1_000, 1);
         let blueprint = Blueprint { capacity: capacity.clone(), ..blueprint() };
         let calls = open_node(dir.path(), blueprint, chunks.clone(), [7; 32], env.clone()).await;
-        let (index, waiting) = (calls.index.clone(), calls.index.clone());
+        let index = calls.index.clone();
+        let waiting = calls.index.clone();
         let poison = Poison::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
         let admin = Admin {
             disks: crate::disks::DiskChanges::new(dir.path()),
@@ -206,7 +208,8 @@ async fn a_claim_is_settled_by_what_the_cell_has() {
 #[tokio::test(flavor = "multi_thread")]
 async fn blob_ids_never_repeat_and_a_closed_epoch_is_followed_by_another() {
     let node = Node::formed().await;
-    let (index, deadline) = (&node.admin.index, node.admin.deadline());
+    let index = &node.admin.index;
+    let deadline = node.admin.deadline();
     index.rotate_epoch(deadline).await.expect("one node");
     let first = index.lease_blob(deadline).await.expect("an epoch is open").blob();
     let second = index.lease_blob(deadline).await.expect("an epoch is open").blob();
@@ -235,7 +238,8 @@ async fn a_node_tells_how_its_chunks_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_chunk_is_reported_before_the_round_of_repair_finishes() {
-    let (node, chunk) = (Node::formed().await, ChunkId { blob: 7, index: 0 });
+    let node = Node::formed().await;
+    let chunk = ChunkId { blob: 7, index: 0 };
     node.admin.chunks.lacks_here(chunk);
     node.admin.chunks.repairs().note_lost(chunk, false);
     for (published, reported) in [(0, 1), (3, 3)] {
@@ -319,7 +323,8 @@ async fn faults_and_ballast_are_refused_on_a_node_that_is_not_marked_and_a_cell_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cell_joins_one_fleet_and_refuses_the_control_plane_of_another() {
     let node = Node::formed().await;
-    let (own, other) = ("0".repeat(31) + "1", "0".repeat(31) + "2");
+    let own = "0".repeat(31) + "1";
+    let other = "0".repeat(31) + "2";
     while node.admin.index.replica().version() < bulkhead_cell_index::format::NEWEST {
         tokio::task::yield_now().await;
     }
@@ -397,7 +402,8 @@ async fn a_cell_lists_what_the_directory_also_knows_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_is_not_judged_by_what_its_certification_did_to_it() {
     let node = Node::formed().await;
-    let (disk, account) = (node.admin.chunks.local(), AccountId::new(AccountId::RESERVED).expect("in range"));
+    let disk = node.admin.chunks.local();
+    let account = AccountId::new(AccountId::RESERVED).expect("in range");
     let chunk = Chunk { id: ChunkId { blob: 1, index: 0 }, account, payload: Payload::seal(vec![7; 100].into()) };
     disk.put(chunk, node.admin.deadline()).await.expect("there is room");
     assert_ne!(disk.figures().sync.samples, 0);
@@ -407,8 +413,10 @@ async fn a_disk_is_not_judged_by_what_its_certification_did_to_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ticket_opens_only_the_route_of_transfers() {
-    let (node, moves) = (Node::formed().await, format!("{ACCOUNT}/move"));
-    let (account, expires) = ("100000000001".parse().expect("an id"), bulkhead_model::Timestamp(u64::MAX));
+    let node = Node::formed().await;
+    let moves = format!("{ACCOUNT}/move");
+    let account = "100000000001".parse().expect("an id");
+    let expires = bulkhead_model::Timestamp(u64::MAX);
     let key = TicketKey::new(&node.admin.identity.cell, &Token::new(TOKEN).expect("long enough"));
     let ticket = key.issue(&Claims { account, grant: Grant::SendReplicas { job: 0 }, peer: None, expires });
     for (request, expected) in [

@@ -59,7 +59,8 @@ fn timers(view: &IndexView, account: AccountId) -> Result<Timers, StoreError> {
     for (name, bucket) in copy::buckets(view.reader(), account)? {
         let paused = view.lifecycle(bucket.id)?.map(|lifecycle| lifecycle.paused).unwrap_or_default();
         if !paused.is_empty() {
-            let (count, rules) = (paused.len() as u64, paused.into_iter().take(PAUSED_RULES_SHOWN).collect());
+            let count = paused.len() as u64;
+            let rules = paused.into_iter().take(PAUSED_RULES_SHOWN).collect();
             timers.paused_rules.push(PausedRules { bucket: name, count, rules });
         }
     }

@@ -28,7 +28,9 @@ pub(super) async fn of_account(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<UsedAccount>, AdminError> {
-    let (account, bounds, capacity) = (id::<AccountId>(&account)?, bounds(&body)?, admin.capacity.clone());
+    let account = id::<AccountId>(&account)?;
+    let bounds = bounds(&body)?;
+    let capacity = admin.capacity.clone();
     let read = admin.query(move |view| {
         let Some(record) = view.account(account)? else { return Ok(None) };
         let buckets = metering::usage(view.reader(), account, &bounds)?;
@@ -50,7 +52,8 @@ pub(super) async fn of_all(
     Query(After { after }): Query<After>,
     body: Bytes,
 ) -> Result<Json<Vec<UsedAccount>>, AdminError> {
-    let (bounds, capacity) = (bounds(&body)?, admin.capacity.clone());
+    let bounds = bounds(&body)?;
+    let capacity = admin.capacity.clone();
     let read = admin.query(move |view| {
         let accounts = holdings::names(view.reader(), after, USED_ACCOUNTS_PER_ANSWER)?;
         let used = |(account_id, display_name)| {
@@ -101,7 +104,8 @@ mod tests {
         let create =
             Command::CreateBucket { name: "b".into(), owner, claim: ClaimId(1), location: None, changes: Vec::new() };
         node.admin.execute(create).await.expect("there is room");
-        let (notes, env) = (node.admin.calls.traffic.clone(), node.admin.env.clone());
+        let notes = node.admin.calls.traffic.clone();
+        let env = node.admin.env.clone();
         let hour = Hour::of(env.clock.wall());
         let served = Served { class: Class::Read, failed: false, is_fault: false, bytes_in: 0, bytes_out: 7 };
         notes.note(hour, Some("b"), None, served);

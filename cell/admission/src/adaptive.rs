@@ -90,7 +90,9 @@ struct Tail {
 impl Tail {
     fn sample(&mut self, now: Instant, is_slow: bool) {
         if now >= self.began + BUSY_PERIOD {
-            (self.began, self.samples, self.slow) = (now, 0, 0);
+            self.began = now;
+            self.samples = 0;
+            self.slow = 0;
         }
         self.samples += 1;
         self.slow += u64::from(is_slow);
@@ -191,7 +193,8 @@ impl ConcurrencyLimit {
 
     /// Records how long a stage took.
     pub fn sample(&mut self, now: Instant, signal: Signal, took: Duration) {
-        let (least, seen) = (&mut self.least[signal.index()], &mut self.window.seen[signal.index()]);
+        let least = &mut self.least[signal.index()];
+        let seen = &mut self.window.seen[signal.index()];
         least.take(took);
         seen.samples += 1;
         seen.slow += u32::from(took > least.target());
@@ -225,7 +228,8 @@ impl ConcurrencyLimit {
             None if now >= self.probe_at => {
                 self.probe_at = now + LATENCY_PROBE_EVERY;
                 for least in &mut self.least {
-                    (least.before, least.now) = (least.now, None);
+                    least.before = least.now;
+                    least.now = None;
                 }
                 // Without a queue, the lowest latency is measured anyway.
                 self.probing_until = self.window.limited.then(|| now + LATENCY_PROBE);
@@ -300,7 +304,8 @@ mod tests {
         }
 
         fn run(&mut self, time: Duration) -> (f64, Duration) {
-            let (until, mut done) = (self.now + time, 0_u32);
+            let until = self.now + time;
+            let mut done = 0_u32;
             self.seen.clear();
             while self.now < until {
                 self.fill();

@@ -106,7 +106,8 @@ impl AdmittedRequest {
     /// # Errors
     /// [`AdmissionError`]: the stage was not executed.
     pub async fn stage(&self, cost: Cost) -> Result<HeldUnits, AdmissionError> {
-        let (held, ask) = (self.give(), self.next_piece(cost));
+        let held = self.give();
+        let ask = self.next_piece(cost);
         match held.filter(|held| ask.priority == Priority::Prepaid && held.is_enough(cost)) {
             Some(held) => Ok(self.gate.hand_over(held, ask.class, cost)),
             None => self.gate.stage(ask).await,
@@ -127,7 +128,8 @@ impl AdmittedRequest {
     /// Releases the units when the answer is ready. Only successes are timed: an error may come at once.
     pub fn end(&self, succeeded: bool) {
         let mut state = self.state.lock();
-        let (held, since) = (state.held.take(), state.since.take());
+        let held = state.held.take();
+        let since = state.since.take();
         drop(state);
         drop(held);
         if let (Some((since, cost)), true) = (since, succeeded) {

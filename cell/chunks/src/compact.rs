@@ -236,7 +236,8 @@ impl DiskStore {
 
 /// How many of `rest`, from the first on, are copied together: at least one.
 fn batch(rest: &[(FooterEntry, Location)], budget: u64) -> usize {
-    let (mut bytes, bound) = (0, budget.min(COMPACTION_BATCH_BYTES));
+    let mut bytes = 0;
+    let bound = budget.min(COMPACTION_BATCH_BYTES);
     let fits = |(entry, _): &&(FooterEntry, Location)| {
         bytes += u64::from(entry.head.len);
         bytes <= bound

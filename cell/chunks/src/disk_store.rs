@@ -74,7 +74,8 @@ pub struct DiskStore {
 impl DiskStore {
     /// A store that is out of service, and has not touched its disk yet.
     pub(super) fn new(set: &Arc<DiskSet>, path: &Path, disk: Arc<dyn Disk>, takes_writes: bool) -> Arc<Self> {
-        let (config, env) = (set.config, &set.env);
+        let config = set.config;
+        let env = &set.env;
         let (queue, receiver) = mpsc::channel(CHUNK_WRITES_QUEUED_MAX);
         let parts = Parts {
             disk: Arc::new(WatchedDisk::new(disk)),
@@ -111,7 +112,9 @@ impl DiskStore {
 
     /// Attaches the disk, reads its extents and starts the writer. See [`Disk::attach`] for `create`.
     pub(super) async fn open(&self, create: bool) -> Result<(), OpenError> {
-        let (parts, config, is_monitored) = (self.parts.clone(), self.config, self.is_monitored);
+        let parts = self.parts.clone();
+        let config = self.config;
+        let is_monitored = self.is_monitored;
         let reading = self.tasks.blocking(move || {
             parts.disk.attach(create).map_err(|source| OpenError::Io { what: "opening", source })?;
             let recovered = recover(&*parts.disk, config.node, &parts.index, &parts.spares);
@@ -266,7 +269,8 @@ impl DiskStore {
     ) -> Result<T, ReadError> {
         let read = async {
             let permit = Arc::clone(&self.reads).acquire_owned().await.map_err(|_| ReadError::Stopping)?;
-            let (parts, clock) = (self.parts.clone(), self.clock.clone());
+            let parts = self.parts.clone();
+            let clock = self.clock.clone();
             // The permit goes into the task, so that a read whose caller has left still counts until it ends.
             let blocking = self.tasks.blocking(move || {
                 let begun = clock.now();

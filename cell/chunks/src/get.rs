@@ -90,7 +90,10 @@ impl Search<'_> {
 
     fn ask_next(&mut self) -> bool {
         let Some(member) = self.waiting.pop_front() else { return false };
-        let (shared, id, range, deadline) = (Arc::clone(self.shared), self.id, self.range.clone(), self.deadline);
+        let shared = Arc::clone(self.shared);
+        let id = self.id;
+        let range = self.range.clone();
+        let deadline = self.deadline;
         let span = tracing::debug_span!("chunk_read", chunk = %id, node = %member.node);
         let read = async move {
             let began = shared.env.clock.now();
@@ -159,7 +162,8 @@ mod tests {
     #[test]
     fn a_chunk_is_missing_only_when_every_replica_says_so() {
         let failed = |errors: &[ReadError]| errors.iter().cloned().map(|error| (NodeId(1), error)).collect::<Vec<_>>();
-        let (missing, damaged) = (ReadError::Missing, ReadError::Damaged("bit".into()));
+        let missing = ReadError::Missing;
+        let damaged = ReadError::Damaged("bit".into());
         assert!(matches!(verdict(&failed(&[missing.clone(), damaged])), GetError::Missing { .. }));
         for unknown in [ReadError::Unreachable("refused".into()), ReadError::Deadline, ReadError::Stopping] {
             assert!(matches!(verdict(&failed(&[missing.clone(), unknown])), GetError::Unavailable { .. }));

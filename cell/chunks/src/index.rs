@@ -238,7 +238,8 @@ impl ChunkIndex {
 
     /// Points the chunk to `location`, unless another record of it is known.
     pub fn insert_absent(&self, id: ChunkId, location: Location) {
-        let (key, mut tables) = (Key::from(id), self.tables.write());
+        let key = Key::from(id);
+        let mut tables = self.tables.write();
         if !tables.chunks.contains_key(&key) {
             tables.insert(key, location);
         }
@@ -246,7 +247,8 @@ impl ChunkIndex {
 
     /// Switches the chunk from `from` to `to`, which must be durable. Returns false and does nothing when the chunk is no longer at `from`.
     pub fn switch(&self, id: ChunkId, from: Location, to: Location) -> bool {
-        let (key, mut tables) = (Key::from(id), self.tables.write());
+        let key = Key::from(id);
+        let mut tables = self.tables.write();
         let there = tables.chunks.get(&key) == Some(&from);
         if there {
             tables.insert(key, to);
@@ -256,7 +258,8 @@ impl ChunkIndex {
 
     /// Drops a damaged record, unless another has replaced it.
     pub fn forget(&self, id: ChunkId, damaged: Location) {
-        let (key, mut tables) = (Key::from(id), self.tables.write());
+        let key = Key::from(id);
+        let mut tables = self.tables.write();
         if tables.chunks.get(&key) == Some(&damaged) {
             tables.chunks.remove(&key);
             tables.dies(damaged);
@@ -344,7 +347,8 @@ impl ChunkIndex {
 
     /// The chunks in an extent, in the order of their records. Visits the whole index, in batches.
     pub fn search(&self, extent: ExtentId) -> Vec<ChunkId> {
-        let (mut found, mut next) = (Vec::new(), Some(Unbounded));
+        let mut found = Vec::new();
+        let mut next = Some(Unbounded);
         while let Some(from) = next.take() {
             for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREED_AT_ONCE_MAX) {
                 found.extend((location.extent == extent).then_some((location.page, *key)));

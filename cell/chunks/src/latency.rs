@@ -93,7 +93,8 @@ fn bucket(took: Duration) -> usize {
 }
 
 fn upper_bound(bucket: usize) -> Duration {
-    let (doubling, quarter) = (bucket / PER_DOUBLING as usize, bucket % PER_DOUBLING as usize);
+    let doubling = bucket / PER_DOUBLING as usize;
+    let quarter = bucket % PER_DOUBLING as usize;
     Duration::from_micros((5 + quarter as u64) << doubling)
 }
 

@@ -97,7 +97,8 @@ pub(crate) fn append_crc(front: u32, back: u32, back_len: usize) -> u32 {
 
 /// `x` to the power of `8 * bytes`, in the representation of [`multiply`].
 const fn shift(mut bytes: usize) -> u32 {
-    let (mut power, mut square) = (1 << 31, 1 << 23);
+    let mut power = 1 << 31;
+    let mut square = 1 << 23;
     while bytes != 0 {
         if bytes & 1 == 1 {
             power = multiply(power, square);

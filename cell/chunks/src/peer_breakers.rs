@@ -61,7 +61,9 @@ mod tests {
 
     #[test]
     fn a_peer_is_suspect_after_failures_in_a_row_and_for_a_while() {
-        let (breakers, peer, now) = (PeerBreakers::default(), NodeId(2), Clock::system().now());
+        let breakers = PeerBreakers::default();
+        let peer = NodeId(2);
+        let now = Clock::system().now();
         for _ in 1..PEER_FAILURES_MAX {
             breakers.failed(peer, now);
         }
@@ -75,7 +77,9 @@ mod tests {
 
     #[test]
     fn timeouts_count_only_while_the_peer_answers_nothing_else() {
-        let (breakers, peer, now) = (PeerBreakers::default(), NodeId(2), Clock::system().now());
+        let breakers = PeerBreakers::default();
+        let peer = NodeId(2);
+        let now = Clock::system().now();
         breakers.answered(peer, now);
         for (at, is_suspect) in [(now, false), (now + PEER_BREAKER_OPEN, true)] {
             (0..PEER_FAILURES_MAX).for_each(|_| breakers.timed_out(peer, at));

@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_cell_formed_with_slots_fills_its_nodes_evenly() {
-        let (nine, mut counts) = (with_slots(Slot::Even, 1..=9), [0; 9]);
+        let nine = with_slots(Slot::Even, 1..=9);
+        let mut counts = [0; 9];
         for number in 0..60_000_u32 {
             let blob = (u128::from(number / 1_000) << 64) | u128::from(number % 1_000 / 4);
             placed(&nine, blob, number % 4).into_iter().for_each(|node| counts[node as usize - 1] += 1);
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn shard_placement_is_frozen_and_spreads_data_shards_evenly() {
-        let (nine, mut counts) = (with_slots(Slot::Even, 1..=9), [0; 9]);
+        let nine = with_slots(Slot::Even, 1..=9);
+        let mut counts = [0; 9];
         assert_eq!(shard_nodes(&nine, 1 << 64, Scheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
         for blob in 0..1_800 {
             shard_nodes(&nine, blob, Scheme::FivePlusFour)[..5].iter().for_each(|node| counts[*node as usize - 1] += 1);

@@ -74,7 +74,9 @@ impl Round {
     }
 
     fn start(&mut self, member: Member) {
-        let (shared, chunk, deadline) = (Arc::clone(&self.shared), self.chunk.clone(), self.deadline);
+        let shared = Arc::clone(&self.shared);
+        let chunk = self.chunk.clone();
+        let deadline = self.deadline;
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
         self.pending.push(member.node);
         self.asked.push(member.clone());

@@ -106,7 +106,8 @@ fn read_with(
     read: impl Fn(usize, u64) -> io::Result<Bytes>,
 ) -> Result<Blocks, String> {
     let blocks = covering(range);
-    let (from, to) = (blocks.start * BLOCK_BYTES, (blocks.end * BLOCK_BYTES).min(location.len as usize));
+    let from = blocks.start * BLOCK_BYTES;
+    let to = (blocks.end * BLOCK_BYTES).min(location.len as usize);
     let payload_at = head_and_table_bytes(location.len);
     let reading = |error: io::Error| error.to_string();
     // Reads head and payload at once when they are adjacent.

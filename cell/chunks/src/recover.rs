@@ -178,7 +178,8 @@ fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &m
     let id = held.extent.id;
     index.add_extent(held);
     for entry in entries {
-        let (chunk, location) = (entry.head.id, Location::new(id, entry));
+        let chunk = entry.head.id;
+        let location = Location::new(id, entry);
         match index.get(chunk).map(|_| reader::verify_at(index, chunk, location)) {
             None | Some(Ok(())) => index.insert(chunk, location),
             Some(Err(why)) => {

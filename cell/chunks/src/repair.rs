@@ -158,8 +158,10 @@ impl ChunkStore {
         class: Class,
         deadline: Instant,
     ) -> Result<(Member, Chunk), ChunkRepairError> {
-        let (mut why, mut is_certain) = (Vec::new(), true);
-        let (mut replicas, now) = (self.shared.replicas(wanted.chunk), self.shared.env.clock.now());
+        let mut why = Vec::new();
+        let mut is_certain = true;
+        let mut replicas = self.shared.replicas(wanted.chunk);
+        let now = self.shared.env.clock.now();
         replicas.sort_by_cached_key(|member| {
             // Without a target the bytes are needed on this node, whose own copy saves a transfer.
             let is_sent = target.is_some() || member.node != self.shared.node;

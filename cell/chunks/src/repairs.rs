@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn what_a_dead_node_lacks_does_not_crowd_out_what_this_one_does() {
-        let (repairs, own) = (Repairs::new(NodeId(1)), |number| ChunkId { blob: number, index: 0 });
+        let repairs = Repairs::new(NodeId(1));
+        let own = |number| ChunkId { blob: number, index: 0 };
         for number in 0..REPAIRS_QUEUED_MAX as u128 + 10 {
             repairs.add(MissingChunk { chunk: own(number), node: NodeId(2) });
         }
@@ -197,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_lost_chunk_is_not_waited_for_until_a_copy_is_found() {
-        let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 0 });
+        let repairs = Repairs::new(NodeId(1));
+        let chunk = ChunkId { blob: 7, index: 0 };
         let mine = MissingChunk { chunk, node: NodeId(1) };
         repairs.note_lost(chunk, false);
         assert_eq!(repairs.lost(), [], "no copy is queued");
@@ -214,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_coded_chunk_stays_lost_while_any_of_its_shards_is_queued() {
-        let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 2 });
+        let repairs = Repairs::new(NodeId(1));
+        let chunk = ChunkId { blob: 7, index: 2 };
         let shard = |number| MissingChunk { chunk: chunk.shard(Scheme::FivePlusFour, number), node: NodeId(1) };
         repairs.add(shard(0));
         repairs.add(shard(8));

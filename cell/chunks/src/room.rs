@@ -108,7 +108,8 @@ impl ChunkStore {
 
     /// The bytes of objects whose deletion would end a scarcity; `None` if there is none, or the amount is unknown.
     pub fn missing_bytes(&self) -> Option<u64> {
-        let (missing, topology) = (self.shared.rooms.missing()?, self.shared.topology.load_full()?);
+        let missing = self.shared.rooms.missing()?;
+        let topology = self.shared.topology.load_full()?;
         // The nodes of an AZ share one copy of each object.
         let azs: BTreeSet<_> = topology.members().map(|member| &member.az).collect();
         Some(missing.saturating_mul(topology.members().len().div_ceil(azs.len().max(1)) as u64))
@@ -200,7 +201,9 @@ mod tests {
     #[test]
     fn the_missing_space_is_what_a_majority_needs_and_is_never_guessed() {
         let lacks = |bytes: u64| Some(Room::decode(&[&[0][..], &bytes.to_be_bytes()].concat()));
-        let (has_room, older_build, silent) = (Some(Room::decode(&[1])), Some(Room::decode(&[0])), None);
+        let has_room = Some(Room::decode(&[1]));
+        let older_build = Some(Room::decode(&[0]));
+        let silent = None;
         let rooms = DiskSpaceWatch::default();
         for (answers, expected) in [
             ([lacks(9), lacks(1), lacks(5)], Some(5)),

@@ -57,7 +57,8 @@ impl Spares {
 
     /// Creates a spare that is to be prefilled, unless there is a spare already, or too little free space for one.
     pub(super) fn create(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
-        let (bytes, free) = (self.extent_bytes, disk.free_bytes()?);
+        let bytes = self.extent_bytes;
+        let free = disk.free_bytes()?;
         if self.bytes() == 0 && bytes <= self.allowed(free.saturating_sub(bytes)) {
             let unfilled = Some((disk.create(&name, bytes)?, 0));
             self.held.lock().push_back(Spare { name, bytes, unfilled });

@@ -201,7 +201,9 @@ impl Writer {
 
     /// Takes what is queued, up to the size of a batch or to a message that is not a write. Puts compaction's chunks into `behind`.
     fn gather(&mut self, first: Message) -> (Vec<WriteRequest>, Option<Message>) {
-        let (mut jobs, mut bytes, mut next) = (Vec::new(), 0, Some(first));
+        let mut jobs = Vec::new();
+        let mut bytes = 0;
+        let mut next = Some(first);
         while let Some(message) = next {
             let Message::Write(job) = message else { return (jobs, Some(message)) };
             bytes += job.chunk.payload.data().len();
@@ -242,7 +244,9 @@ impl Writer {
     /// Answers jobs that need no write, and prepares the others. A second put of an id in one batch waits for the outcome of the first.
     fn admit(&self, jobs: Vec<WriteRequest>) -> (Vec<Record>, Vec<WriteRequest>) {
         let now = self.clock.now();
-        let (mut records, mut repeated, mut ids) = (Vec::with_capacity(jobs.len()), Vec::new(), HashSet::new());
+        let mut records = Vec::with_capacity(jobs.len());
+        let mut repeated = Vec::new();
+        let mut ids = HashSet::new();
         for job in jobs {
             let table = encode_table(job.chunk.payload.crcs());
             let Chunk { id, account, ref payload } = job.chunk;

@@ -162,7 +162,8 @@ impl<R: Reader> Bytes<R> {
     ) -> Result<(Vec<(BlobId, BlobState)>, bool), StoreError> {
         let mut cursor = self.view.reader().cursor(keys::blobs::FAMILY);
         cursor.seek(&keys::blobs::bytes(from))?;
-        let (mut rows, mut chunks) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut chunks = 0;
         while let Some((key, value)) = within(&*cursor, &[]) {
             if rows.len() == rows_max || chunks >= chunks_max {
                 return Ok((rows, false));

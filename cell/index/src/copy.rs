@@ -36,7 +36,8 @@ pub fn account_page(
     after: &[u8],
     (max, max_bytes): (usize, usize),
 ) -> Result<Vec<RowChange>, StoreError> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for kind in AccountTag::ALL.iter().filter(|kind| kinds.contains(&kind.belongs())) {
         if rows.len() >= max || bytes >= max_bytes {
             break;
@@ -60,7 +61,8 @@ pub fn access_keys(
     after: &[u8],
     max: usize,
 ) -> Result<Vec<AccessKeyId>, StoreError> {
-    let (prefix, mut keys) = (credentials::of_account(account), Vec::new());
+    let prefix = credentials::of_account(account);
+    let mut keys = Vec::new();
     each(view, credentials::FAMILY, &[&prefix, after, &[0]].concat(), &prefix, |key, _| {
         keys.push(credentials::access_key(key.get(prefix.len()..).unwrap_or_default())?);
         Ok(keys.len() < max)
@@ -142,7 +144,8 @@ pub fn contents_page(
 ) -> Result<(Vec<RowChange>, bool), StoreError> {
     let of_bucket = bucket.0.to_be_bytes();
     let (first, last) = after.unwrap_or((0, &of_bucket));
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
         if family.index < first {
             continue;

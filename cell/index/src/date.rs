@@ -78,7 +78,9 @@ pub fn parse_basic_exact(text: &str) -> Option<Timestamp> {
 /// Reads an HTTP date in any of the three formats. Also accepts what some clients send: a day of one digit, and `UTC` or `+0000` instead of `GMT`.
 /// `None` for everything else, which RFC 9110 says to ignore.
 pub fn parse_http(text: &str) -> Option<Timestamp> {
-    let (mut month, mut clock, mut numbers) = (None, None, Vec::new());
+    let mut month = None;
+    let mut clock = None;
+    let mut numbers = Vec::new();
     for word in text.split([' ', ',', '-']).filter(|word| !word.is_empty()) {
         let front = word.get(..3).unwrap_or_default().to_ascii_lowercase();
         if let Some((hour, rest)) = word.split_once(':') {

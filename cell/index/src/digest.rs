@@ -23,7 +23,8 @@ impl Sum {
         for (digit, other) in self.0.iter_mut().zip(hash.0) {
             let (sum, first) = digit.overflowing_add(other);
             let (sum, second) = sum.overflowing_add(u64::from(carry));
-            (*digit, carry) = (sum, first || second);
+            *digit = sum;
+            carry = first || second;
         }
     }
 

@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn the_id_of_a_named_key_is_a_uuid() {
-        let (id, text) = (NamedKeyId([0xab; 16]), "abababab-abab-abab-abab-abababababab");
+        let id = NamedKeyId([0xab; 16]);
+        let text = "abababab-abab-abab-abab-abababababab";
         assert_eq!((id.to_string().as_str(), text.parse()), (text, Ok(id)));
         for wrong in ["", "alias/a", &text.replace('-', ""), &text.to_uppercase()] {
             assert_eq!(wrong.parse::<NamedKeyId>(), Err(InvalidKeyId), "{wrong}");

@@ -172,7 +172,8 @@ impl State {
         };
         self.slots.retain(|slot, _| kept(slot));
         self.slots.insert(epoch, Slot { opened: now, next: self.first, leases: 0 });
-        (self.current, self.newest) = (Some(epoch), Some(epoch));
+        self.current = Some(epoch);
+        self.newest = Some(epoch);
     }
 }
 
@@ -223,7 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_epoch_stays_open_while_an_upload_writes_under_it() {
-        let (epochs, cell) = (Arc::new(UploadEpochs::default()), Cell::default());
+        let epochs = Arc::new(UploadEpochs::default());
+        let cell = Cell::default();
         let slow = cell.lease(&epochs).await;
         assert_eq!((slow.blob(), cell.asked.borrow().as_slice()), (blob(1, 0), &[Opening::First][..]));
         assert_eq!(cell.rotate(&epochs, now()).await, next(1, &[1]));
@@ -241,13 +243,15 @@ mod tests {
     async fn two_processes_that_open_the_same_epoch_give_out_different_ids() {
         let first =
             async |seed| Cell::default().lease(&Arc::new(UploadEpochs::new(&Rng::from_seed(seed)))).await.blob();
-        let (one, other) = (first(1).await, first(2).await);
+        let one = first(1).await;
+        let other = first(2).await;
         assert!(one.epoch == other.epoch && one.number.abs_diff(other.number) > 1 << 40, "{one:?} {other:?}");
     }
 
     #[tokio::test]
     async fn an_upload_that_takes_too_long_does_not_hold_its_epoch() {
-        let (epochs, cell) = (Arc::new(UploadEpochs::default()), Cell::default());
+        let epochs = Arc::new(UploadEpochs::default());
+        let cell = Cell::default();
         let stalled = cell.lease(&epochs).await;
         let before = now() + EPOCH_LIFE - Duration::from_secs(60);
         assert_eq!(cell.rotate(&epochs, before).await, next(1, &[1]));
@@ -258,7 +262,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_epoch_is_followed_by_a_new_one_and_holds_no_other() {
-        let (epochs, cell) = (Arc::new(UploadEpochs::default()), Cell::default());
+        let epochs = Arc::new(UploadEpochs::default());
+        let cell = Cell::default();
         let other = cell.lease(&epochs).await;
         cell.rotate(&epochs, now()).await;
         let refused = cell.lease(&epochs).await;
@@ -271,7 +276,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_epoch_that_was_not_opened_leaves_things_as_they_were() {
-        let (epochs, cell) = (Arc::new(UploadEpochs::default()), Cell::default());
+        let epochs = Arc::new(UploadEpochs::default());
+        let cell = Cell::default();
         let lease = cell.lease(&epochs).await;
         let failed = epochs.rotate(now(), async |_| Err::<UploadEpoch, _>("no leader")).await;
         assert_eq!(failed, Err("no leader"));

@@ -106,7 +106,8 @@ pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) 
     let prefix = keys::feeds::entries(account);
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor.seek(&keys::feeds::entry(account, next).key)?;
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while let Some((rest, value)) = within(&*cursor, &prefix).filter(|_| entries.is_empty() || bytes < max_bytes) {
         bytes += value.len();
         entries.push((keys::feeds::number(rest)?, format::decode(value)?));

@@ -129,7 +129,8 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
 
 /// The `max` accounts with the most bytes, and the `max` with the most objects.
 pub fn largest(view: &dyn Reader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
-    let (mut cursor, mut all) = (view.cursor(keys::accounts::FAMILY), Vec::new());
+    let mut cursor = view.cursor(keys::accounts::FAMILY);
+    let mut all = Vec::new();
     cursor.seek(&[AccountTag::Totals as u8])?;
     while let Some((account, totals)) = keys::accounts::totals_at(&*cursor)? {
         if !account.is_reserved() && totals.usage.objects > 0 {
@@ -193,7 +194,8 @@ fn each_bucket(view: &dyn Reader, after: &str, mut see: impl FnMut(String, Bucke
     // No name contains a zero byte, so this is the first key behind `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;
     while let Some((name, value)) = within(&*cursor, &keys::buckets::NAMES) {
-        let (name, record): (String, Bucket) = (keys::buckets::name(name)?, format::decode(value)?);
+        let name: String = keys::buckets::name(name)?;
+        let record: Bucket = format::decode(value)?;
         let is_held = !record.owner.is_reserved() && (!has_copies || held_at(view, record.owner)?.is_some());
         if is_held && !super::unsent::is_hidden(&name) && !see(name, record) {
             break;

@@ -66,12 +66,15 @@ pub fn runs(segments: &[Segment], manifest: Option<&Manifest>, origins: &Origins
     let whole = (0..).zip(segments).map(|(at, segment)| Run { source: Some(at), offset: 0, len: segment.len });
     let stored = manifest.into_iter().flat_map(|manifest| manifest.runs.iter().copied());
     let resolve = |at: u32| {
-        let (segment, pieces) = (segments[at as usize], manifest.map_or(0, |manifest| manifest.pieces[at as usize]));
+        let segment = segments[at as usize];
+        let pieces = manifest.map_or(0, |manifest| manifest.pieces[at as usize]);
         Source { segment, origin: origins.get(&segment.blob).copied().unwrap_or(segment.blob), pieces }
     };
-    let (mut found, mut position) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut position = 0;
     for run in stored.chain(whole.take_while(|_| manifest.is_none())) {
-        let (start, end) = (range.start.max(position), range.end.min(position + run.len));
+        let start = range.start.max(position);
+        let end = range.end.min(position + run.len);
         if start < end {
             let offset = run.source.map_or(0, |_| run.offset + start - position);
             found.push(Run { source: run.source.map(resolve), offset, len: end - start });
@@ -118,8 +121,10 @@ pub struct Assembly {
 
 impl FromIterator<Run> for Assembly {
     fn from_iter<I: IntoIterator<Item = Run>>(all: I) -> Self {
-        let (mut made, mut positions) = (Self::default(), BTreeMap::new());
-        let (mut pieces, mut runs) = (Vec::new(), Vec::new());
+        let mut made = Self::default();
+        let mut positions = BTreeMap::new();
+        let mut pieces = Vec::new();
+        let mut runs = Vec::new();
         for Run { source, offset, len } in all {
             let source = source.map(|Source { segment, origin, pieces: count }| {
                 *positions.entry(segment.blob).or_insert_with(|| {

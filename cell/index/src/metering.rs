@@ -128,7 +128,8 @@ pub fn usage_page(
         names.insert(metering::bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
         cursor.advance()?;
     }
-    let (mut states, mut sizes) = (BTreeMap::new(), BTreeMap::new());
+    let mut states = BTreeMap::new();
+    let mut sizes = BTreeMap::new();
     for (name, bucket) in copy::buckets(view, account)? {
         let Some(state) = keys::buckets::state(bucket.id).get(view)? else { continue };
         let id = state.metered_as.unwrap_or(bucket.id);
@@ -194,7 +195,8 @@ fn held(
     let prefix = metering::of_bucket(metering::HOUR, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::hour(account, bucket, *first).key)?;
-    let (mut held, mut last) = (Vec::new(), Held::default());
+    let mut held = Vec::new();
+    let mut last = Held::default();
     for hour in hours {
         let time = hour.begins().min(now);
         if time <= began || began == Timestamp::default() {

@@ -48,7 +48,8 @@ impl PastBucket {
         }
 
         let item = Item { bucket: &self.name, kind: OBJECT, key };
-        let (mut records, of_item) = (view.cursor(keys::replays::FAMILY), keys::undo::of_item(self.account, item));
+        let mut records = view.cursor(keys::replays::FAMILY);
+        let of_item = keys::undo::of_item(self.account, item);
         records.seek(&keys::undo::before(self.account, item, Timestamp(self.at.0.saturating_add(1))).key)?;
         let mut tags = None;
         for _ in 0..TAG_RECORDS_MAX {
@@ -152,7 +153,8 @@ impl Reader for Past<'_> {
     fn get(&self, family: Family, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let now = self.view.get(family, row)?;
         let Some(key) = self.key(family, row) else { return Ok(now) };
-        let (PastBucket { account, name, at, .. }, key) = (self.bucket, objects::key(key)?);
+        let PastBucket { account, name, at, .. } = self.bucket;
+        let key = objects::key(key)?;
         let item = Item { bucket: name, kind: OBJECT, key: &key };
         undo::value_at(&mut *self.view.cursor(keys::replays::FAMILY), (*account, item), *at, now.as_deref())
     }

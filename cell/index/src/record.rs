@@ -236,7 +236,8 @@ impl Settings {
     /// account gets.
     pub fn reservation(&self, default: &Quota) -> Figures {
         let unless = |quota: Option<u64>, default| quota.filter(|_| quota != default).unwrap_or(0);
-        let (bytes, objects) = (unless(self.bytes, default.bytes), unless(self.objects, default.objects));
+        let bytes = unless(self.bytes, default.bytes);
+        let objects = unless(self.objects, default.objects);
         self.reserved.unwrap_or(Figures { bytes, objects, ..Figures::default() })
     }
 }

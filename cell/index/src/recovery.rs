@@ -28,7 +28,8 @@ pub struct StoredTombstone(pub Tombstone);
 
 /// Up to `max` tombstones whose paths come after `after`, in the order of their paths.
 pub fn tombstones(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<Tombstone>, StoreError> {
-    let (mut cursor, mut found) = (view.cursor(keys::meta::FAMILY), Vec::new());
+    let mut cursor = view.cursor(keys::meta::FAMILY);
+    let mut found = Vec::new();
     cursor.seek(&keys::meta::tombstone(&format!("{after}\0")).key)?;
     while let Some((_, value)) = within(&*cursor, &keys::meta::TOMBSTONES).filter(|_| found.len() < max) {
         found.push(format::decode::<StoredTombstone>(value)?.0);
@@ -100,7 +101,8 @@ pub(super) fn each_residence(
 }
 
 pub fn configuration(view: &dyn Reader) -> Result<HeldConfiguration, StoreError> {
-    let (mut cursor, mut backed_up) = (view.cursor(keys::replays::FAMILY), Vec::new());
+    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut backed_up = Vec::new();
     cursor.seek(&keys::feeds::FEEDS)?;
     while let Some((account, feed)) = keys::feeds::feed_at(&*cursor)? {
         if feed.followers.iter().any(|follower| follower.name.starts_with(backup::FOLLOWER)) {

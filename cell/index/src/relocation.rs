@@ -89,7 +89,8 @@ impl Ranges {
 impl Replacement {
     /// The offsets of runs in the new blob; `None` if it lacks any of their bytes.
     fn offsets(&self, runs: &[&mut Run<u32>]) -> Option<Vec<u64>> {
-        let (kept, mut starts) = (self.kept.as_slice(), vec![0]);
+        let kept = self.kept.as_slice();
+        let mut starts = vec![0];
         for (at, range) in kept.iter().enumerate() {
             starts.push(starts[at] + range.end - range.start);
         }

@@ -183,15 +183,16 @@ pub fn bucket(
     at: Timestamp,
 ) -> Result<[Option<Bucket>; 2], StoreError> {
     let now = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account);
-    let (item, encoded) =
-        (Item { bucket: name, kind: BucketTag::ByName as u8, key: "" }, now.as_ref().map(format::encode));
+    let item = Item { bucket: name, kind: BucketTag::ByName as u8, key: "" };
+    let encoded = now.as_ref().map(format::encode);
     let then = undo::value_at(&mut *view.cursor(keys::replays::FAMILY), (account, item), at, encoded.as_deref())?;
     Ok([then.map(|then| format::decode(&then)).transpose()?, now])
 }
 
 /// The settings of a bucket that differ, each with its value then. Versioning and object lock are never taken back.
 pub fn settings(view: &dyn Reader, of: &PastBucket) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
-    let (mut records, mut differing) = (view.cursor(keys::replays::FAMILY), Vec::new());
+    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut differing = Vec::new();
     for kind in buckets::settings() {
         let now =
             of.id.map(|id| view.get(buckets::FAMILY, &buckets::setting(kind, id, &of.name))).transpose()?.flatten();
@@ -202,7 +203,8 @@ pub fn settings(view: &dyn Reader, of: &PastBucket) -> Result<Vec<(BucketTag, Op
                 format::decode::<Bucket>(then)?.encryption == format::decode::<Bucket>(now)?.encryption
             }
             (BucketTag::Lifecycle, Some(then), Some(now)) => {
-                let (then, now): (Lifecycle, Lifecycle) = (format::decode(then)?, format::decode(now)?);
+                let then: Lifecycle = format::decode(then)?;
+                let now: Lifecycle = format::decode(now)?;
                 (then.rules, then.minimum) == (now.rules, now.minimum)
             }
             _ => then == now,
@@ -283,10 +285,12 @@ pub fn plan(view: &dyn Reader, account: AccountId, target: &Target, from: &Posit
 pub fn next_bucket(view: &dyn Reader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
     // Versions that a failover left behind do not go back in time.
     let from = from.max(super::unsent::AFTER_HIDDEN);
-    let (mut owned, of_owner) = (view.cursor(buckets::FAMILY), buckets::of_owner(account));
+    let mut owned = view.cursor(buckets::FAMILY);
+    let of_owner = buckets::of_owner(account);
     owned.seek(&buckets::by_owner(account, from).key)?;
     let owned = within(&*owned, &of_owner).map(|(name, _)| buckets::name(name)).transpose()?;
-    let (mut records, of_account) = (view.cursor(keys::replays::FAMILY), keys::undo::of_account(account));
+    let mut records = view.cursor(keys::replays::FAMILY);
+    let of_account = keys::undo::of_account(account);
     // The empty name is that of identities.
     records.seek(&keys::undo::from(&of_account, from.max("\0").as_bytes()))?;
     let recorded = within(&*records, &of_account).map(|(rest, _)| keys::undo::name(rest)).transpose()?;
@@ -299,8 +303,11 @@ fn plan_identities(
     at: Timestamp,
     (first, from): (u8, &str),
 ) -> Result<Planned, StoreError> {
-    let (mut records, mut items, mut effects) = (view.cursor(keys::replays::FAMILY), Vec::new(), Vec::new());
-    let (mut next, mut left) = (Position::Bucket { from: String::new() }, COMPARED_PER_PAGE);
+    let mut records = view.cursor(keys::replays::FAMILY);
+    let mut items = Vec::new();
+    let mut effects = Vec::new();
+    let mut next = Position::Bucket { from: String::new() };
+    let mut left = COMPARED_PER_PAGE;
     'kinds: for kind in IDENTITIES.map(|tag| tag as u8).into_iter().filter(|kind| *kind >= first) {
         let of_kind = keys::undo::of_kind(account, "", kind);
         records.seek(&keys::undo::from(&of_kind, if kind == first { from.as_bytes() } else { b"" }))?;
@@ -323,8 +330,12 @@ fn plan_identities(
 }
 
 fn plan_objects(view: &dyn Reader, past: &PastBucket, prefix: &str, from: &str) -> Result<Planned, StoreError> {
-    let (mut walk, mut keys, mut effects) = (Walk::new(view, past), Vec::new(), Vec::new());
-    let (mut next, mut compared, mut weight) = (Position::after_bucket(&past.name), 0, 0);
+    let mut walk = Walk::new(view, past);
+    let mut keys = Vec::new();
+    let mut effects = Vec::new();
+    let mut next = Position::after_bucket(&past.name);
+    let mut compared = 0;
+    let mut weight = 0;
     walk.seek(from.as_bytes())?;
     while let Some(Compared { key, then, now }) = walk.step()?.filter(|found| found.key.starts_with(prefix)) {
         if compared == COMPARED_PER_PAGE || weight >= REWOUND_PER_PAGE {
@@ -336,7 +347,8 @@ fn plan_objects(view: &dyn Reader, past: &PastBucket, prefix: &str, from: &str) 
             continue;
         }
         let decoded = |value: Option<Bytes>| value.map(|value| format::decode::<Object>(&value)).transpose();
-        let (then, now) = (decoded(then)?, decoded(now)?);
+        let then = decoded(then)?;
+        let now = decoded(now)?;
         if let Some(effect) = object_effect(then.as_ref(), now.as_ref()) {
             weight += then.iter().chain(&now).map(|object| object.layout.blobs()).fold(1, usize::max);
             keys.push(key);

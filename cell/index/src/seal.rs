@@ -151,9 +151,11 @@ mod tests {
 
     #[test]
     fn a_sealed_secret_opens_only_for_its_own_access_key_account_and_cell() {
-        let (cell, rng) = (CellKey::new([7; 32]), Rng::from_seed(1));
+        let cell = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let (mine, other) = (key("AAAAAAAAAAAAAAAAAAAA"), key("BBBBBBBBBBBBBBBBBBBB"));
+        let mine = key("AAAAAAAAAAAAAAAAAAAA");
+        let other = key("BBBBBBBBBBBBBBBBBBBB");
         let sealed = cell.seal(&rng, account, &mine, "secret");
         assert_eq!(cell.open(&mine, &sealed), Ok("secret".to_owned()));
         assert!(!sealed.sealed_secret.windows(6).any(|window| window == b"secret"));
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn two_seals_of_one_secret_differ() {
-        let (cell, rng) = (CellKey::new([7; 32]), Rng::from_seed(1));
+        let cell = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let mine = key("AAAAAAAAAAAAAAAAAAAA");
         assert_ne!(cell.seal(&rng, account, &mine, "s"), cell.seal(&rng, account, &mine, "s"));
@@ -180,7 +183,8 @@ mod tests {
     #[test]
     fn the_secret_of_a_users_key_is_always_the_same_and_no_others() {
         let key = |random| AccessKeyId::of_user(AccountId::new(AccountId::FIRST).expect("in range"), random);
-        let (cell, other) = (CellKey::new([1; 32]), CellKey::new([2; 32]));
+        let cell = CellKey::new([1; 32]);
+        let other = CellKey::new([2; 32]);
         let secret = cell.secret_of(&key(1));
         assert!(secret.len() == 40 && secret.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{secret}");
         assert_eq!(cell.secret_of(&key(1)), secret);

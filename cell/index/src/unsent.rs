@@ -109,7 +109,8 @@ pub fn instances(view: &impl Reader, account: AccountId, kept: &Kept) -> Result<
         found.extend(version(view, own.id, &kept.key, kept.origin.version.id)?);
     }
     if let Some(hidden) = bucket(view, account)? {
-        let (mut cursor, prefix) = (view.cursor(objects::FAMILY), objects::at(hidden.id, kept.prefix().as_bytes()));
+        let mut cursor = view.cursor(objects::FAMILY);
+        let prefix = objects::at(hidden.id, kept.prefix().as_bytes());
         cursor.seek(&prefix)?;
         // With a further slash, the row belongs to a longer key.
         while let Some((rest, value)) = within(&*cursor, &prefix) {

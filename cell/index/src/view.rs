@@ -100,7 +100,8 @@ impl<R: Reader> IndexView<R> {
 
     /// The first `max` credentials of the cell.
     pub fn credentials(&self, max: usize) -> Result<Vec<(AccessKeyId, Credential)>, StoreError> {
-        let (mut cursor, mut found) = (self.reader.cursor(keys::credentials::FAMILY), Vec::new());
+        let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
+        let mut found = Vec::new();
         cursor.seek(&[keys::credentials::BY_KEY])?;
         while let Some((key, value)) = within(&*cursor, &[keys::credentials::BY_KEY]).filter(|_| found.len() < max) {
             found.push((keys::credentials::access_key(key)?, format::decode(value)?));

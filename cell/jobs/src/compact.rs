@@ -27,7 +27,8 @@ impl Inspect for Inspector {
     async fn needed(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
         let Context { index, chunks, env, grace, .. } = &self.0;
         let view = index.read(env.clock.now() + INSPECTION_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let (ids, grace) = (ids.to_vec(), *grace);
+        let ids = ids.to_vec();
+        let grace = *grace;
         let needed = blocking(&env.tasks, move || {
             let bytes = Bytes::new(view, grace)?;
             let mut needed = Vec::new();
@@ -72,7 +73,8 @@ struct DiskCompaction {
 impl DiskCompaction {
     /// Returns the pause before the next step.
     async fn prefill(&self) -> Duration {
-        let (store, tenants) = (self.cx.chunks.local(), &self.cx.tenants);
+        let store = self.cx.chunks.local();
+        let tenants = &self.cx.tenants;
         if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN {
             return COMPACTION_INTERVAL;
         }
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn each_pace_of_compaction_is_one_of_its_own_and_none_is_below_the_floor() {
-        let (floor, most) = (COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX);
+        let floor = COMPACTION_BYTES_PER_SECOND_BUSY;
+        let most = COMPACTION_BYTES_PER_SECOND_MAX;
         let Kind::Choice { of, default } = COMPACTION.kind else { panic!("it is a choice") };
         assert_eq!((of, default), (&["gentle", "normal", "eager"][..], "normal"));
         let speeds = ["gentle", "normal", "eager"].map(|pace| speed(pace, false, 50));

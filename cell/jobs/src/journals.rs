@@ -20,10 +20,12 @@ impl Job for KeepJournals {
     type Error = io::Error;
 
     async fn step(&mut self) -> io::Result<Duration> {
-        let (journals, index) = (Arc::clone(&self.journals), self.index.clone());
+        let journals = Arc::clone(&self.journals);
+        let index = self.index.clone();
         let bytes_max = self.settings.number(&AUDIT_BYTES, None);
         let keep = move || {
-            let (changes, access) = (&journals.changes.journal, &journals.access.journal);
+            let changes = &journals.changes.journal;
+            let access = &journals.access.journal;
             // Each is done even if another fails.
             let results = [
                 journals.access.refresh(&index.local()).map_err(io::Error::other),

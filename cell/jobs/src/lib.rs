@@ -87,7 +87,8 @@ impl Jobs {
     /// Starts all of them.
     pub fn start(self, runner: &Runner) {
         let Self { cx, node, days, scrub, scrub_file, census, purges, capacity, raw_budget } = self;
-        let (index, env) = (cx.index.clone(), cx.env.clone());
+        let index = cx.index.clone();
+        let env = cx.env.clone();
         runner.start(ticks::Ticks::new(index.clone(), env.clone()));
         runner.start(sweep::Sweep::new(index.clone(), env.clone()));
         runner.start(epochs::Epochs { index, env });

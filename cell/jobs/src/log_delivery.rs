@@ -62,7 +62,9 @@ impl LogDelivery {
 
     /// Stores an object. If its tenant refuses it, it is dropped as in S3: the logs of others must not wait.
     async fn store(&mut self, object: LogObject) -> Result<(), OpError> {
-        let (account, bucket, bytes) = (object.owner, object.target.clone(), object.lines.len());
+        let account = object.owner;
+        let bucket = object.target.clone();
+        let bytes = object.lines.len();
         match Box::pin(deliver(&self.cell, object)).await {
             Ok(()) => self.delivered += 1,
             Err(
@@ -97,7 +99,8 @@ impl Job for LogDelivery {
 
     async fn step(&mut self) -> Result<Duration, DeliveryError> {
         let Some(file) = self.files.front().cloned() else {
-            let (now, every) = (self.cell.env.clock.now(), self.cell.settings.number(&ACCESS_LOG_SECONDS, None));
+            let now = self.cell.env.clock.now();
+            let every = self.cell.settings.number(&ACCESS_LOG_SECONDS, None);
             if self.sealed.is_some_and(|sealed| now < sealed + Duration::from_secs(every)) {
                 return Ok(DELIVERY_LOOK);
             }

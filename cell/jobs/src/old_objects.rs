@@ -57,7 +57,8 @@ impl Pass {
         cursor.seek(&[&buckets::NAMES[..], &self.bucket].concat())?;
         let Some((name, bucket)) = within(&*cursor, &buckets::NAMES) else { return Ok(Next::End) };
         if name != self.bucket {
-            (self.bucket, self.passed) = (name.to_vec(), None);
+            self.bucket = name.to_vec();
+            self.passed = None;
         }
         let bucket: Bucket = format::decode(bucket)?;
         // The cell that serves the account encrypts its objects.
@@ -117,7 +118,8 @@ impl EncryptOldObjects {
                     self.pass.failed += 1;
                 }
                 let Some(bytes) = done? else { return Ok(Some(Duration::ZERO)) };
-                (self.encrypted, self.bytes) = (self.encrypted + 1, self.bytes + bytes);
+                self.encrypted = self.encrypted + 1;
+                self.bytes = self.bytes + bytes;
                 Ok(Some(at_rate(bytes, OLD_BYTES_PER_SECOND)))
             }
             Next::NothingYet => Ok(Some(Duration::ZERO)),
@@ -136,7 +138,8 @@ impl Job for EncryptOldObjects {
 
     async fn step(&mut self) -> Result<Duration, OpError> {
         if !self.is_on() || !self.cell.index.replica().is_leader() {
-            (self.pass, self.ended) = (Pass::default(), None);
+            self.pass = Pass::default();
+            self.ended = None;
             return Ok(OLD_OBJECTS_LOOK);
         }
         if self.ended.is_some_and(|(at, _)| self.cell.env.clock.now() < at + OLD_OBJECTS_PAUSE) {

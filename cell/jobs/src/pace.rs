@@ -60,7 +60,8 @@ impl Activity {
         if elapsed >= BUSY_LOOK {
             let since = operations.saturating_sub(self.operations);
             self.is_busy = u128::from(since) * 1_000 > u128::from(BUSY_OPERATIONS_PER_SECOND) * elapsed.as_millis();
-            (self.at, self.operations) = (now, operations);
+            self.at = now;
+            self.operations = operations;
         }
         self.is_busy
     }
@@ -112,7 +113,8 @@ mod tests {
     #[test]
     fn a_rate_is_kept_and_what_was_missed_is_not_made_up_for() {
         let now = Env::system().clock.now();
-        let (mut throttle, second) = (Throttle::new(now), at_rate(4 << 20, 4 << 20));
+        let mut throttle = Throttle::new(now);
+        let second = at_rate(4 << 20, 4 << 20);
         assert_eq!(second, Duration::from_secs(1));
         assert_eq!(throttle.slot(now, second), now);
         assert_eq!(throttle.slot(now, second), now + second);

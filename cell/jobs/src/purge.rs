@@ -94,7 +94,8 @@ impl Purge {
                 continue;
             }
             if name != self.bucket {
-                (self.bucket, self.passed) = (name.clone(), None);
+                self.bucket = name.clone();
+                self.passed = None;
             }
             let from = match &self.passed {
                 Some((key, version)) => From::AfterVersion(key, *version),
@@ -143,7 +144,8 @@ fn page<R: Reader>(
     bucket: BucketId,
     from: From<'_>,
 ) -> Result<Vec<(DeleteObject, VersionId)>, StoreError> {
-    let (mut walk, mut page) = (Histories::new(view.reader(), bucket, from)?, Vec::new());
+    let mut walk = Histories::new(view.reader(), bucket, from)?;
+    let mut page = Vec::new();
     while let Some((key, _, stored)) = walk.entry().filter(|_| page.len() < DELETE_COMMAND_KEYS_MAX) {
         let version = match stored {
             Stored::Current(value) => format::decode::<Object>(value)?.version(),
@@ -175,7 +177,8 @@ impl Job for PurgeAccounts {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let (index, clock) = (&self.cx.index, &self.cx.env.clock);
+        let index = &self.cx.index;
+        let clock = &self.cx.env.clock;
         let Some((account, mut purge)) = self.purges.after(self.last, clock.now()) else { return Ok(PURGE_LOOK) };
         self.last = Some(account);
         let view = index.read(clock.now() + COMMIT_TIMEOUT).await?;
@@ -195,7 +198,8 @@ impl Job for PurgeAccounts {
     fn progress(&self) -> Progress {
         let all = self.purges.0.lock();
         let sum = |of: fn(&Purge) -> u64| all.values().map(|asked| of(&asked.purge)).sum();
-        let (deleted, locked) = (sum(|purge| purge.deleted), sum(|purge| purge.locked));
+        let deleted = sum(|purge| purge.deleted);
+        let locked = sum(|purge| purge.locked);
         [("accounts", all.len() as u64), ("deleted", deleted), ("locked", locked)].into()
     }
 }
@@ -244,8 +248,9 @@ mod tests {
     #[test]
     fn a_purge_leaves_nothing_of_the_account_and_all_of_the_others() {
         let mut world = World::new();
-        let (plain, history, other) =
-            (world.bucket("plain", 1), versioned(&mut world, "history"), world.bucket("o", 2));
+        let plain = world.bucket("plain", 1);
+        let history = versioned(&mut world, "history");
+        let other = world.bucket("o", 2);
         for n in 0..2 * DELETE_COMMAND_KEYS_MAX + 10 {
             put(&mut world, plain, &format!("{n}"), Marks::default());
             put(&mut world, history, &format!("{}", n / 3), Marks::default());
@@ -267,7 +272,8 @@ mod tests {
     #[test]
     fn a_purge_deletes_all_but_locked_versions_and_ends() {
         let mut world = World::new();
-        let (locked, free) = (versioned(&mut world, "a-locked"), versioned(&mut world, "b-free"));
+        let locked = versioned(&mut world, "a-locked");
+        let free = versioned(&mut world, "b-free");
         let until = Timestamp(world.time.0 + 1_000_000);
         let retention = Some(Retention { mode: RetentionMode::Governance, until });
         for n in 0..DELETE_COMMAND_KEYS_MAX + 10 {
@@ -286,7 +292,8 @@ mod tests {
 
     #[test]
     fn accounts_are_purged_in_turn_and_only_while_somebody_asks_for_it() {
-        let (purges, now) = (Purges::default(), Clock::system().now());
+        let purges = Purges::default();
+        let now = Clock::system().now();
         assert_eq!(purges.after(None, now), None);
         purges.ask(account(1), now);
         purges.ask(account(2), now + PURGE_ASKED_AGAIN / 2);

@@ -111,7 +111,8 @@ impl Figures {
 
     /// Estimates when this node will hold all its copies.
     pub fn repair_outlook(&self, chunks: &ChunkStore, now: Instant) -> RepairOutlook {
-        let (missing, losses) = (self.missing_copies(chunks), Losses::of(chunks));
+        let missing = self.missing_copies(chunks);
+        let losses = Losses::of(chunks);
         let mut known = self.redundancy.lock();
         let queued = chunks.repairs().here() as u64;
         let blocked = if missing.is_some() { known.blocked } else { known.blocked_so_far };

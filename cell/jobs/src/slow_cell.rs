@@ -43,8 +43,8 @@ impl SlowCell {
             az: az.parse().expect("a label"),
             peer: ([127, 0, 0, 1], 1).into(),
         });
-        let (loopback, mut cell) =
-            (Arc::new(Loopback::default()), Self { env, stores: Vec::new(), drives: Vec::new() });
+        let loopback = Arc::new(Loopback::default());
+        let mut cell = Self { env, stores: Vec::new(), drives: Vec::new() };
         for member in &members {
             let drives: Vec<_> = (0..DISKS).map(|_| Drive::new(&cell.env)).collect();
             let paths: Vec<PathBuf> = (0..DISKS).map(|number| format!("disk{number}").into()).collect();

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn the_next_tick_is_due_a_whole_interval_after_the_last_was_seen() {
-        let (mut pace, start) = (TickTimer::default(), Clock::system().now());
+        let mut pace = TickTimer::default();
+        let start = Clock::system().now();
         let just_before = TICK - Duration::from_millis(1);
         assert!(!pace.is_due(4, start), "it may just have come");
         assert!(!pace.is_due(4, start + just_before));

@@ -58,8 +58,8 @@ impl Job for KeepUndoLogs {
             return Ok(UNDO_LOOK);
         }
         // The version first: the value is then at least as new.
-        let (version, days) =
-            (settings.version(), u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX));
+        let version = settings.version();
+        let days = u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX);
         // A setting that is missing may have been lost with the directory, and must not delete any undo log.
         if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings {
             self.run(UndoCommand::SetDefault { days, settings: version }).await?;
@@ -85,7 +85,8 @@ impl Job for KeepUndoLogs {
         let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
         let repeats = (self.capacity.puts_per_second / PUTS_PER_FORGETTING_COMMAND).clamp(1, FORGETTING_COMMANDS_MAX);
         let planned = blocking(&env.tasks, move || {
-            let (reader, now) = (view.reader(), view.time()?);
+            let reader = view.reader();
+            let now = view.time()?;
             let disk_limit = match shortage {
                 Some(shortage) => undo::disk_limit(reader, now, shortage, disk_limit)?,
                 None => None,

@@ -39,7 +39,8 @@ impl KeepUsage {
     /// Deletes hours that are no longer kept.
     async fn expire(&self, now: Timestamp) -> Result<(), IndexError> {
         let kept_ms = u64::try_from(METERED_KEPT.as_millis()).unwrap_or(u64::MAX);
-        let (before, mut next) = (Hour::of(Timestamp(now.0.saturating_sub(kept_ms))), Some(Vec::new()));
+        let before = Hour::of(Timestamp(now.0.saturating_sub(kept_ms)));
+        let mut next = Some(Vec::new());
         while let Some(from) = next {
             next = match self.run(MeterCommand::Expire { before, from }).await? {
                 Done::Expiring { from } => from,

@@ -75,13 +75,17 @@ impl Webhooks {
     }
 
     async fn scan(&mut self) -> Result<(), OpError> {
-        let (index, after, now) = (self.cell.index.clone(), self.scanned.take(), self.cell.env.clock.wall());
+        let index = self.cell.index.clone();
+        let after = self.scanned.take();
+        let now = self.cell.env.clock.wall();
         if read::backlogs(index.local().reader(), after, 1)?.is_empty() {
             return Ok(());
         }
         let (due, last) = blocking(&self.cell.env.tasks, move || {
-            let (view, mut due) = (index.local(), Vec::new());
-            let (page, now) = (read::backlogs(view.reader(), after, SCANNED_QUEUES_MAX)?, now.max(view.time()?));
+            let view = index.local();
+            let mut due = Vec::new();
+            let page = read::backlogs(view.reader(), after, SCANNED_QUEUES_MAX)?;
+            let now = now.max(view.time()?);
             let last = page.get(SCANNED_QUEUES_MAX - 1).map(|(account, id, _)| (*account, *id));
             for (account, id, backlog) in page {
                 if let Some(name) = backlog.name.filter(|name| backlog.messages > 0 && webhook::is_queue(name))
@@ -103,7 +107,8 @@ impl Webhooks {
     }
 
     fn start_workers(&mut self) {
-        let (now, tasks) = (self.cell.env.clock.now(), &self.cell.env.tasks);
+        let now = self.cell.env.clock.now();
+        let tasks = &self.cell.env.tasks;
         let mut waiting = Vec::from_iter(std::mem::take(&mut self.waiting));
         waiting.sort_by_key(|(_, from)| *from);
         for ((account, queue), from) in waiting {
@@ -112,7 +117,9 @@ impl Webhooks {
                 self.waiting.insert((account, queue), from);
                 continue;
             }
-            let (sender, stopping, (done, worker)) = (self.sender.clone(), tasks.stopping(), oneshot::channel());
+            let sender = self.sender.clone();
+            let stopping = tasks.stopping();
+            let (done, worker) = oneshot::channel();
             self.workers.insert((account, queue.clone()), worker);
             tasks.spawn("webhook", async move {
                 // The receiver is gone only when the process stops.
@@ -146,7 +153,8 @@ impl Job for Webhooks {
 
     fn progress(&self) -> Progress {
         let Attempts { delivered, failed, last_failure } = &self.attempts;
-        let (active, waiting) = (self.workers.len() as u64, self.waiting.len() as u64);
+        let active = self.workers.len() as u64;
+        let waiting = self.waiting.len() as u64;
         Progress {
             doing: last_failure.as_ref().map(|failure| format!("last failed attempt: {failure}")).unwrap_or_default(),
             counts: vec![("delivered", *delivered), ("failed", *failed), ("active", active), ("waiting", waiting)],

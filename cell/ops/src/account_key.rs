@@ -72,7 +72,8 @@ impl NodeContext {
             if let Some(stored) = stored {
                 return self.unwrap_key(account, &stored).await;
             }
-            let (root, secret) = (self.keyring.root_for_new_key(roots), Secret::random(&self.env.rng));
+            let root = self.keyring.root_for_new_key(roots);
+            let secret = Secret::random(&self.env.rng);
             let key = self
                 .keyring
                 .wrap(&self.env.rng, &root, account, &secret)

@@ -207,8 +207,8 @@ pub fn judge<R: Reader>(
     let version = version_of(view, bucket, on)?;
     let upload = encryption_of_upload(view, bucket, on)?;
     let caller = &*with_bucket_tags(view, caller, bucket, policies.resource)?;
-    let (arn, facts) =
-        (on.arn(), Facts { owner: bucket.owner, tags: tags.as_deref(), version, upload: upload.as_ref() });
+    let arn = on.arn();
+    let facts = Facts { owner: bucket.owner, tags: tags.as_deref(), version, upload: upload.as_ref() };
     let decision = decide_for(caller, action, &arn, bucket.owner, facts, policies);
     // PutBucketLogging has checked the permission to write here, so only a denial stops the delivery.
     if decision.reason == Reason::NotAllowedByResource
@@ -256,7 +256,8 @@ pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&s
     let wrong = |error: bulkhead_policy::InvalidPolicy| OpError::Internal(format!("the policy of {arn}: {error}"));
     let trust = trust.map(Policy::of_trust).transpose().map_err(wrong)?;
     let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
-    let (identity, owner) = (&caller.requester.identity, caller.account);
+    let identity = &caller.requester.identity;
+    let owner = caller.account;
     let values = RequestValues { caller, facts: Facts { owner, tags: Some(&[]), version: None, upload: None } };
     let request = bulkhead_policy::Request { caller: identity, action, resource: arn, owner, values: &values };
     if may_assume(&request, caller.requester.own.with(&own, trust.as_ref())) {
@@ -340,7 +341,8 @@ fn permit(
             format!("because no identity-based policy allows the {action} action")
         }
     };
-    let (who, arn) = (identity.arn(), arn());
+    let who = identity.arn();
+    let arn = arn();
     let message = format!("User: {who} is not authorized to perform: {action} on resource: \"{arn}\" {why}");
     let explanation = denial::explain(caller, action, &arn, owner, &decision.reason);
     Err(denied(Some(Denial { message, explanation })))
@@ -360,7 +362,8 @@ fn permit_in_bucket(
     if !has_details || on.key.is_none() || !policies_test_object(view, caller, bucket, on)? {
         return outcome;
     }
-    let (list, whole) = (Call::ListObjectsV2.permission(), Resource { key: None, version: None, ..on });
+    let list = Call::ListObjectsV2.permission();
+    let whole = Resource { key: None, version: None, ..on };
     if judge(view, &view.bucket_access(bucket.id)?, caller, list, bucket, whole)?.is_allowed() {
         return outcome;
     }
@@ -369,7 +372,8 @@ fn permit_in_bucket(
 
 /// Whether a decision can depend on the stored object or upload, so that its reason could reveal that one exists.
 fn policies_test_object(view: &IndexView, caller: &Caller, bucket: &Bucket, on: Resource<'_>) -> Result<bool, OpError> {
-    let (access, requester) = (view.bucket_access(bucket.id)?, &caller.requester);
+    let access = view.bucket_access(bucket.id)?;
+    let requester = &caller.requester;
     let policy = access.policy.as_deref().map(|text| requester.policies.of_bucket(text, on.bucket)).transpose()?;
     let refer_to = |is_wanted: fn(&Key) -> bool| requester.own.refer_to(policy.as_deref(), is_wanted);
     Ok(refer_to(|key| matches!(key, Key::ExistingObjectTag(_)))
@@ -541,7 +545,8 @@ mod tests {
             policies: ParsedPolicies::default(),
         };
         let deadline = bulkhead_service::env::Clock::system().now();
-        let (account, request) = (account(0), RequestId(1));
+        let account = account(0);
+        let request = RequestId(1);
         Caller { account, requester: Arc::new(requester), request, routed: None, deadline, admitted: None, call: None }
     }
 
@@ -566,7 +571,8 @@ mod tests {
             ))
         };
         let lifted = Some(PublicAccessBlock { policies: false, ..PublicAccessBlock::ALL });
-        let (public, named) = (policy("\"*\""), policy(r#"{"AWS":"100000000001"}"#));
+        let public = policy("\"*\"");
+        let named = policy(r#"{"AWS":"100000000001"}"#);
         let blocked = Some(PublicAccessBlock::ALL);
         for (policy, block, strangers) in [
             (None, None, false),

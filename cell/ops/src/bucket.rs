@@ -90,7 +90,8 @@ pub async fn for_write<'r>(
     let on = on.into();
     let Resource { bucket: name, key, version, upload, is_own_upload } = on;
     let target = |bucket, fresh, adds_only| {
-        let (name, key) = (name.to_owned(), key.map(str::to_owned));
+        let name = name.to_owned();
+        let key = key.map(str::to_owned);
         Target { bucket, name, key, version, upload, is_own_upload, call, fresh, adds_only }
     };
     let found = {

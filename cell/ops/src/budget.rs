@@ -244,7 +244,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_small_body_finds_room_though_large_ones_hold_all_there_is_for_them() {
-        let (chunk, mut held) = (4 << 20, Vec::new());
+        let chunk = 4 << 20;
+        let mut held = Vec::new();
         let budget = Budget::new(64 << 20);
         while let Ok(share) = budget.take(chunk).await {
             held.push(share);
@@ -258,9 +259,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_account_leaves_memory_to_others_and_its_own_pressure_is_its_own() {
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");
-        let (chunk, mut held) = (4 << 20, Vec::new());
+        let chunk = 4 << 20;
+        let mut held = Vec::new();
         let budget = Budget::new(64 << 20);
-        let (busy, quiet) = (budget.of(account(1)), budget.of(account(2)));
+        let busy = budget.of(account(1));
+        let quiet = budget.of(account(2));
         while let Ok(share) = budget.of(account(1)).take(chunk).await {
             held.push(share);
         }

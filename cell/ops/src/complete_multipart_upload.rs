@@ -66,7 +66,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let target = bucket::for_write(cell, caller, Call::CompleteMultipartUpload, on).await?;
     let (agreed, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
         Ok(upload) => {
-            let (view, stored) = (cell.index.local(), upload.encryption.as_ref());
+            let view = cell.index.local();
+            let stored = upload.encryption.as_ref();
             check_repeated(&request.encryption, stored)?;
             // As in S3, only an upload with checksums needs the customer's key here. rclone sends none.
             let key = request.encryption.customer_key();
@@ -102,7 +103,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         }
         Ok((Done::UploadCompleted { etag, checksum, len, .. }, version)) => {
             let subject = Subject { key: &request.key, len, tags: &agreed.tags };
-            let (view, now) = (cell.index.local(), cell.env.clock.wall());
+            let view = cell.index.local();
+            let now = cell.env.clock.wall();
             let expiry = Expiry::of(&view, &target.bucket, &subject, now, cell.days.day())?;
             let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })

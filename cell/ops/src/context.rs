@@ -81,7 +81,8 @@ impl NodeContext {
         sizes: &Sizes,
     ) -> Self {
         let cut = ChunkingPolicy { inline_bytes_max: Some(sizes.inline_bytes_max), chunk_bytes: sizes.chunk_bytes };
-        let (budgets, admission) = (Budgets::new(sizes.body_budget_bytes), Admission::new(env.clock.clone(), true));
+        let budgets = Budgets::new(sizes.body_budget_bytes);
+        let admission = Admission::new(env.clock.clone(), true);
         Self {
             index,
             chunks,

@@ -140,7 +140,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     let marks = Marks { tags: tags.unwrap_or_else(|| object.marks.tags.clone()), ..lock };
     target.check_marks(cell, caller, &marks).await?;
-    let (len, chosen) = (object.len, data_keys::choose(cell, caller, &target, &encryption, true).await?);
+    let len = object.len;
+    let chosen = data_keys::choose(cell, caller, &target, &encryption, true).await?;
     let destination = Destination { cell, caller, target: &target, key: chosen.key.as_ref(), part: None };
     let taken = destination.copy(view, original, 0..len, algorithm).await?;
     let put_object::Response { etag, modified, checksum, version, expiry, encryption, .. } =

@@ -48,7 +48,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         changes.splice(..0, [BucketChange::Ownership(Ownership::Preferred), BucketChange::PublicAccessBlock(None)]);
     }
     check_acl(&changes)?;
-    let (owner, mut request) = (caller.account, caller.request);
+    let owner = caller.account;
+    let mut request = caller.request;
     if cell.is_certifying() != owner.is_reserved() || owner == bulkhead_model::AccountId::PROBE {
         return Err(OpError::NamesUnavailable(
             "the cell is being certified, or the account is reserved for certification".into(),
@@ -65,7 +66,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         let claim = async { cell.names.claim(&name, owner, caller.deadline).await.map_err(OpError::from) };
         caller.park();
         let claim = caller.before_commit(claim).await?;
-        let (location, changes) = (location.clone(), changes.clone());
+        let location = location.clone();
+        let changes = changes.clone();
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
         let created = async {
             check_eviction(cell, caller, &name).await?;

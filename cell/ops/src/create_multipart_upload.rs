@@ -52,7 +52,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let encryption = chosen.key.map(|key| Encryption { stated: wanted.stated(), ..key.encryption });
     let upload = cell.new_upload(target.bucket.owner, &caller.requester.identity)?;
     let command = |bucket| {
-        let (key, headers, marks) = (key.clone(), headers.clone(), marks.clone());
+        let key = key.clone();
+        let headers = headers.clone();
+        let marks = marks.clone();
         Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption: encryption.clone() }
     };
     match target.execute(cell, caller, caller.request, caller.deadline, command).await? {

@@ -52,7 +52,8 @@ pub fn statement(allows: bool, place: &Place, sources: &[PolicySource], resource
 
 /// Explains why policies denied `action` on a resource of `owner`. `None` unless the caller asked for the reason.
 pub(crate) fn explain(caller: &Caller, action: &str, arn: &str, owner: AccountId, reason: &Reason) -> Option<String> {
-    let (identity, sources) = (asking(caller)?, &caller.requester.own.sources);
+    let identity = asking(caller)?;
+    let sources = &caller.requester.own.sources;
     if identity.account() != owner {
         return Some(OTHER_ACCOUNT.into());
     }

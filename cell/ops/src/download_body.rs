@@ -38,7 +38,8 @@ where
 {
     let tasks = tasks.clone();
     let fetch = move |(number, (wanted, read)): (usize, (u32, F))| {
-        let (tasks, budget) = (tasks.clone(), budget.clone());
+        let tasks = tasks.clone();
+        let budget = budget.clone();
         async move {
             // Memory is taken here, in the order of the slices, and not in their tasks: a later slice could take the last of it and block an earlier one.
             let share = budget.take(wanted).await?;
@@ -121,7 +122,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_slice_keeps_its_memory_until_all_of_its_parts_are_dropped() {
-        let (parts, budget) = (vec![Bytes::from("ab"), Bytes::from("c")], Budget::undivided(100));
+        let parts = vec![Bytes::from("ab"), Bytes::from("c")];
+        let budget = Budget::undivided(100);
         let reads = std::iter::once((3, ready(Ok(parts.clone()))));
         let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
         let mut read: Vec<Bytes> = body.try_collect().await.expect("readable");
@@ -140,7 +142,8 @@ mod tests {
                 ready(if good { Ok(bytes(&slice)) } else { Err(OpError::Internal("no copy".into())) })
             }
         };
-        let (tasks, budget) = (Tasks::default(), Budget::new(100));
+        let tasks = Tasks::default();
+        let budget = Budget::new(100);
         assert!(matches!(open(slices(3), budget.clone(), &tasks, unreadable(0)).await, Err(OpError::Internal(_))));
         let body = open(slices(3), budget, &tasks, unreadable(1)).await.expect("the first is readable");
         assert!(body.try_collect::<Vec<_>>().await.is_err());

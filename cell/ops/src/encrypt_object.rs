@@ -83,9 +83,11 @@ async fn store_segments(
     key: &DataKey,
     segments: &[Segment],
 ) -> Result<Vec<StoredBody>, OpError> {
-    let (cut, mut all) = (ChunkingPolicy { inline_bytes_max: None, ..cell.cut }, Vec::new());
+    let cut = ChunkingPolicy { inline_bytes_max: None, ..cell.cut };
+    let mut all = Vec::new();
     for segment in segments.iter().filter(|segment| segment.len > 0) {
-        let (caller, len) = (caller(cell, owner), segment.len);
+        let caller = caller(cell, owner);
+        let len = segment.len;
         let read = |segment, key| {
             let content = Content { layout: Layout::Segments(vec![segment]), manifest: None, len, key };
             store::copy(cell, &caller, cell.index.local(), content, 0..len)

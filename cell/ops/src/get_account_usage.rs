@@ -64,11 +64,13 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: 
         // The history contains the names of buckets, which `s3:Get*` must not reveal.
         authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
     }
-    let (view, account) = (cell.view(caller).await?, caller.account);
+    let view = cell.view(caller).await?;
+    let account = caller.account;
     let queues = queue::usage::of(view.reader(), &cell.capacity, account)?;
     let bounds = request.bounds(Hour::of(cell.env.clock.wall()));
     off_thread(cell, move || {
-        let (totals, quota) = (view.account_totals(account)?, view.account_settings(account)?);
+        let totals = view.account_totals(account)?;
+        let quota = view.account_settings(account)?;
         let buckets_max = quota.buckets.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
         let (mut history, next) = match request.page_size() {
             0 => (Vec::new(), None),

@@ -35,7 +35,8 @@ pub struct Response {
 /// # Errors
 /// `NoSuchBucket`, `NoSuchKey`.
 pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
-    let (view, object) = (cell.view(caller).await?, Some((request.key.as_str(), request.version)));
+    let view = cell.view(caller).await?;
+    let object = Some((request.key.as_str(), request.version));
     let view = super::past::resolve(cell, view, caller, &mut request.bucket, object)?;
     let on = (&request.bucket, &request.key, request.version);
     let bucket = bucket::in_view(&view, caller, Call::GetObjectAttributes, on)?;

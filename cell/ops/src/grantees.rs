@@ -47,7 +47,8 @@ pub(super) async fn names(cell: &NodeContext, grants: &Grants) -> Result<HashMap
         Grantee::Account(id) => Some(id.clone()),
         Grantee::Everyone | Grantee::AnyAccount => None,
     });
-    let (ids, known): (Vec<String>, _) = (ids.collect(), &cell.canonical_ids);
+    let ids: Vec<String> = ids.collect();
+    let known = &cell.canonical_ids;
     if ids.iter().any(|id| known.find(id).is_none()) && known.begin_look(cell.env.clock.now()) {
         let view = cell.index.local();
         let accounts = off_thread(cell, move || Ok(holdings::canonical_ids(view.reader())?)).await?;
@@ -69,7 +70,8 @@ mod tests {
 
     #[test]
     fn the_accounts_are_looked_through_once_in_a_while_whatever_is_asked_for() {
-        let (ids, now) = (CanonicalIds::default(), bulkhead_service::env::Clock::system().now());
+        let ids = CanonicalIds::default();
+        let now = bulkhead_service::env::Clock::system().now();
         assert!(ids.begin_look(now) && !ids.begin_look(now));
         assert!(!ids.begin_look(now + CANONICAL_IDS_LOOK / 2) && ids.begin_look(now + CANONICAL_IDS_LOOK));
     }

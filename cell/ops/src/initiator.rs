@@ -61,7 +61,8 @@ mod tests {
         let user =
             |id: &str| Caller::Known(Identity::User { account, path: "/".into(), name: "bob".into(), id: id.into() });
         let callers = [Caller::Anonymous, Caller::Known(Identity::Root(account)), user("AIDA1"), user("AIDA2")];
-        let (cell, other) = (Initiators::new(&[1; 32]), Initiators::new(&[2; 32]));
+        let cell = Initiators::new(&[1; 32]);
+        let other = Initiators::new(&[2; 32]);
         let fresh = UploadId::mint(Timestamp(9), u64::MAX / 3);
         for caller in &callers {
             let upload = cell.mark(fresh, caller);

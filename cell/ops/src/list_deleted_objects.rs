@@ -51,7 +51,8 @@ pub struct Entry {
 /// # Errors
 /// `NoSuchBucket`, [`OpError::AccessDenied`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let (view, Request { bucket: name, prefix, delimiter, after, max }) = (cell.view(caller).await?, request);
+    let view = cell.view(caller).await?;
+    let Request { bucket: name, prefix, delimiter, after, max } = request;
     bucket::in_view(&view, caller, Call::ListDeletedObjects, &name)?;
     let found = bucket::in_view(&view, caller, Call::ListObjectsV2, &name)?;
     if !caller.is_of(found.owner) {
@@ -62,7 +63,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let window = Window { days: log.days, earliest: log.earliest(latest), latest };
     let bucket = PastBucket { account: found.owner, name, id: Some(found.id), at: window.earliest };
     off_thread(cell, move || {
-        let (delimiter, after) = (delimiter.as_deref(), after.as_deref());
+        let delimiter = delimiter.as_deref();
+        let after = after.as_deref();
         let query = ListQuery { prefix: &prefix, delimiter, after, max_keys: max.min(LIST_KEYS_MAX) };
         let page = list_deleted(view.reader(), &bucket, &query)?;
         let entry = |DeletedObject { object, deleted, readable }| Entry {

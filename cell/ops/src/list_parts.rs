@@ -65,7 +65,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         Ok(view.list_parts(bucket.id, &query)?)
     });
     let PartsPage { parts, next } = page.await?;
-    let (checksum, class) = (record.checksum, record.headers.class());
+    let checksum = record.checksum;
+    let class = record.headers.class();
     Ok(Response { parts: parts.into_iter().map(entry).collect(), next, checksum, class, owner })
 }
 

@@ -43,7 +43,8 @@ pub(super) async fn check_target(
     if target.mode.object_lock.is_some() {
         return Err(OpError::InvalidLogTarget("A bucket with object lock cannot be the target for access logs."));
     }
-    let (on, access) = ((&logging.target, &logging.prefix).into(), view.bucket_access(target.id)?);
+    let on = (&logging.target, &logging.prefix).into();
+    let access = view.bucket_access(target.id)?;
     match judge(&view, &access, &delivery(cell, owner, source), Call::PutObject.permission(), &target, on)? {
         Verdict::Policies(decision) if decision.allowed => Ok(()),
         Verdict::Root | Verdict::Acl => authorise(&view, caller, Call::PutObject, &target, on),

@@ -117,7 +117,8 @@ mod tests {
     #[tokio::test]
     async fn more_bodies_than_lanes_each_get_their_own_hash() {
         for threads in [1, 3] {
-            let (pool, bodies) = (Md5Pool::new(threads), Vec::from_iter((0..3 * LANES).map(content)));
+            let pool = Md5Pool::new(threads);
+            let bodies = Vec::from_iter((0..3 * LANES).map(content));
             let hash = async |body: &Bytes| {
                 let mut md5 = Md5::default();
                 for half in [body.slice(..body.len() / 2), body.slice(body.len() / 2..)] {
@@ -131,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_panic_fails_only_the_bodies_in_the_lanes() {
-        let (pool, mut is_first) = (Md5Pool::new(0), true);
+        let pool = Md5Pool::new(0);
+        let mut is_first = true;
         let mut bodies: Vec<_> = (0..=LANES).map(|_| pool.add(Md5::default(), content(1))).collect();
         pool.work(Vec::new(), |lanes| {
             assert!(!std::mem::take(&mut is_first), "on purpose");
@@ -144,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_small_body_does_not_wait_for_large_ones_that_fill_the_lanes() {
-        let (pool, mut lanes) = (Md5Pool::new(0), Vec::new());
+        let pool = Md5Pool::new(0);
+        let mut lanes = Vec::new();
         let mut large: Vec<_> = (0..LANES).map(|_| pool.add(Md5::default(), content(10))).collect();
         let mut small = pool.add(Md5::default(), content(1));
         for _ in 0..2 {

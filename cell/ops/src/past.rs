@@ -69,7 +69,8 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
     let folders = || std::iter::once("").chain(key.match_indices('/').filter_map(|(at, _)| key.get(..=at)));
     let direct = [(None, None), (Some(key), None), (Some(key), Some("/")), (folders().next_back(), Some("/"))];
     let recursive = folders().take(LISTED_FOLDERS_MAX).map(|folder| (Some(folder), None));
-    let (request, mut reason) = (&caller.requester, None);
+    let request = &caller.requester;
+    let mut reason = None;
     for (prefix, delimiter) in direct.into_iter().chain(recursive) {
         let requester = Arc::new(Requester {
             identity: request.identity.clone(),

@@ -136,7 +136,8 @@ mod tests {
     /// Every byte of the object, as (blob, chunk, offset in the chunk).
     fn all_bytes(segments: &[Segment]) -> Vec<(u64, u32, u32)> {
         let of_segment = |segment: &Segment| {
-            let (blob, chunk) = (segment.blob.number, u64::from(segment.chunk_bytes));
+            let blob = segment.blob.number;
+            let chunk = u64::from(segment.chunk_bytes);
             (0..segment.len).map(move |at| (blob, narrow(at / chunk), narrow(at % chunk)))
         };
         segments.iter().flat_map(of_segment).collect()

@@ -19,8 +19,8 @@ impl NodeContext {
         if budget.admits(usage, kind, len) {
             return Ok(());
         }
-        let (used, max) =
-            (view.cell_usage()?.occupied_bytes() + budget.replication_overhead(usage), self.capacity.bytes);
+        let used = view.cell_usage()?.occupied_bytes() + budget.replication_overhead(usage);
+        let max = self.capacity.bytes;
         // An overwrite can succeed in a full cell, so it is worth retrying if its copies will fit later.
         if used.saturating_add(len) > max && !budget.admits(usage.settled(), kind, len) {
             return Err(Refusal::CellFull { what: CapacityDimension::Bytes, used, max }.into());

@@ -158,7 +158,10 @@ impl Role {
     pub fn caller(&self, cell: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
         let parsed = ParsedPolicies::default();
         let identity = self.policies.iter().map(|policy| parsed.of_identity(policy)).collect::<Result<_, _>>()?;
-        let (account, path, role, id) = (self.account, self.path.clone(), self.name.clone(), Some(self.id.clone()));
+        let account = self.account;
+        let path = self.path.clone();
+        let role = self.name.clone();
+        let id = Some(self.id.clone());
         let session =
             bulkhead_policy::Caller::Known(Identity::Session { account, path, role, id, session: SESSION.into() });
         let attributes = Arc::new(self.attributes(cell)?);
@@ -186,7 +189,8 @@ fn caller(
     let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION);
     let values = Box::new(service_values(cell, source, service));
     let requester = Arc::new(Requester { identity, own, values, policies: ParsedPolicies::default() });
-    let (request, deadline) = (RequestId(cell.env.rng.u128()), cell.commit_deadline());
+    let request = RequestId(cell.env.rng.u128());
+    let deadline = cell.commit_deadline();
     Caller { account, requester, request, routed: None, deadline, admitted: None, call: None }
 }
 

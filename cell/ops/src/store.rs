@@ -220,7 +220,8 @@ fn read_within<'a>(
         });
         let reader = Arc::new((cell.clone(), caller.clone(), secret));
         let reads = slices.map(move |(slice, origin)| {
-            let (reader, len) = (Arc::clone(&reader), slice.range.end - slice.range.start);
+            let reader = Arc::clone(&reader);
+            let len = slice.range.end - slice.range.start;
             let read = async move {
                 let (cell, caller, secret) = &*reader;
                 match origin {

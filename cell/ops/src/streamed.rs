@@ -82,9 +82,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_fence_waits_for_uploads_within_a_bound_and_holds_back_only_those_of_its_epoch() {
-        let (uploads, clock) = (StreamedUploads::default(), Clock::system());
+        let uploads = StreamedUploads::default();
+        let clock = Clock::system();
         let route = |epoch| (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(epoch));
-        let (began, running) = (clock.now(), uploads.begin(route(1), Via::Endpoint, clock.now()));
+        let began = clock.now();
+        let running = uploads.begin(route(1), Via::Endpoint, clock.now());
         assert!(uploads.hold(route(1), &[Via::Endpoint], &clock).await);
         assert!(uploads.begin(route(1), Via::Router, clock.now()).is_some());
         assert!(clock.now() >= began + UPLOADS_AWAITED);

@@ -77,7 +77,8 @@ pub(super) async fn commit(to: Destination<'_>, part: &Part, written: Written) -
             // Only an empty part is inline.
             Layout::Inline(_) => Vec::new(),
         };
-        let (key, checksum) = (key.clone(), checksum.clone().filter(|_| record.checksum.is_some()));
+        let key = key.clone();
+        let checksum = checksum.clone().filter(|_| record.checksum.is_some());
         let (modified, manifest, origins) = Default::default();
         let part = record::Part { len, etag, modified, checksum, segments, manifest, origins };
         let Some(Shared { manifest, origins, references }) = shared.clone() else {

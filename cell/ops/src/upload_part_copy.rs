@@ -61,7 +61,8 @@ pub async fn run(
     if len > PART_BYTES_MAX {
         return Err(OpError::InvalidRequest(TOO_LARGE));
     }
-    let (destination, algorithm) = (part.destination(cell, caller, &target), part.record.checksum.unzip().0);
+    let destination = part.destination(cell, caller, &target);
+    let algorithm = part.record.checksum.unzip().0;
     let written = destination.copy(view, original, range, algorithm).await?;
     Ok((commit(destination, &part, written).await?, copied_version))
 }

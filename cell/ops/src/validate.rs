@@ -10,7 +10,8 @@ use bulkhead_model::names::KEY_BYTES_MAX;
 /// # Errors
 /// [`OpError::KeyTooLong`]; [`OpError::InvalidArgument`] when it is empty.
 pub fn key(key: &str) -> Result<(), OpError> {
-    let (len, max) = (key.len(), KEY_BYTES_MAX);
+    let len = key.len();
+    let max = KEY_BYTES_MAX;
     if len > max {
         return Err(OpError::KeyTooLong { len, max });
     }

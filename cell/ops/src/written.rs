@@ -75,7 +75,8 @@ impl Destination<'_> {
         let deduplicates = self.deduplicates(body.len)?;
         let Some(key) = key.filter(|_| deduplicates) else { return self.store_whole(body).await };
         store::check_room(cell)?;
-        let (blobs, previous) = (Blobs::new(cell, caller, target.bucket.owner, key.secret()), self.previous()?);
+        let blobs = Blobs::new(cell, caller, target.bucket.owner, key.secret());
+        let previous = self.previous()?;
         caller.before_commit(dedup::store(&blobs, body, previous, self.weight_max())).await
     }
 
@@ -87,7 +88,8 @@ impl Destination<'_> {
         range: Range<u64>,
         algorithm: Option<ChecksumAlgorithm>,
     ) -> Result<Written, OpError> {
-        let (Self { cell, caller, .. }, len) = (self, range.end - range.start);
+        let Self { cell, caller, .. } = self;
+        let len = range.end - range.start;
         store::check_room(cell)?;
         let reference = self.reference(&original, range.clone())?;
         let Original { object, key, .. } = original;
@@ -129,7 +131,8 @@ impl Destination<'_> {
 
     /// Copies shared bytes into a blob of their own. Released blobs stay readable for the grace period. After that the request fails, and the client retries.
     async fn unshare(self, written: Written) -> Result<Written, OpError> {
-        let (Self { cell, caller, .. }, Written { body, layout, shared, leases: _held }) = (self, written);
+        let Self { cell, caller, .. } = self;
+        let Written { body, layout, shared, leases: _held } = written;
         let (Shared { manifest, origins, .. }, mut key) = shared.zip(self.key.cloned()).ok_or(Refusal::NotShared)?;
         key.encryption.origins = origins;
         let Ingested { len, etag, checksum, inline } = body;
@@ -142,7 +145,8 @@ impl Destination<'_> {
             }
         };
         let mut own = self.store_whole(again).await?;
-        (own.body.etag, own.body.checksum) = (etag, checksum);
+        own.body.etag = etag;
+        own.body.checksum = checksum;
         Ok(own)
     }
 
@@ -188,7 +192,8 @@ impl Destination<'_> {
             let shared = Shared { manifest: None, origins: from.encryption.origins.clone(), references };
             return Ok(self.part.is_none().then(|| (object.layout.clone(), shared)));
         }
-        let (len, runs) = (range.end - range.start, object.runs(range));
+        let len = range.end - range.start;
+        let runs = object.runs(range);
         // Tenants deduplicate existing objects by copying them.
         let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.pieces > 0);
         // Reading a damaged source makes the copy fail, instead of replacing an intact object.

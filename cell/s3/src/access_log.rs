@@ -29,7 +29,8 @@ pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
     let view = cx.cell().index.local();
     let Some(bucket) = view.bucket(name)? else { return Ok(()) };
     let Some(logging) = view.logging(bucket.id)? else { return Ok(()) };
-    let (at, owner) = (cx.cell().env.clock.wall(), bucket.owner);
+    let at = cx.cell().env.clock.wall();
+    let owner = bucket.owner;
     let mut entry = AccessEntry { at, owner, bucket: name.to_owned(), logging, line: String::new() };
     let mut append = |operation: &str, key: Option<&str>, code| {
         entry.line = line(cx, at, owner, operation, key, code);
@@ -56,7 +57,8 @@ fn line(
     key: Option<&str>,
     code: Option<Code>,
 ) -> String {
-    let (head, answered) = (&cx.head, &cx.answered);
+    let head = &cx.head;
+    let answered = &cx.answered;
     let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
     let plain = |text: Option<&str>| encoded(text, IN_FIELDS);
     let quoted =

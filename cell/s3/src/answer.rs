@@ -85,7 +85,8 @@ impl NodeHeaders {
 
 /// Builds the response. The request is recorded when the response has ended.
 pub fn complete(mut cx: Box<Context>, outcome: Result<Answer, Error>) -> Response<ResponseBody> {
-    let (id, is_head) = (cx.id.to_string(), cx.head.method == Method::HEAD);
+    let id = cx.id.to_string();
+    let is_head = cx.head.method == Method::HEAD;
     let reason = outcome.as_ref().err().and_then(|error| error.reason);
     if let Some(reason) = reason {
         metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);

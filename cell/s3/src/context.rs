@@ -220,9 +220,11 @@ impl Context {
     }
 
     fn requester(&self) -> Requester {
-        let (head, document) = (Arc::clone(&self.head), self.document.clone());
+        let head = Arc::clone(&self.head);
+        let document = self.document.clone();
         let form = self.form.as_ref().and_then(Form::algorithm);
-        let (time, web) = (self.cell().env.clock.wall(), self.web.clone());
+        let time = self.cell().env.clock.wall();
+        let web = self.web.clone();
         let values = RequestValues { head, document, time, form, web, region: Arc::clone(&self.cell().region) };
         Requester {
             identity: self.identity.clone(),
@@ -329,7 +331,8 @@ impl Context {
     fn record(&mut self) {
         let _entered = self.span.enter();
         let Answered { status, code, reason, at, sent, end, .. } = self.answered;
-        let (operation, now) = (self.operation(), self.front.cell.env.clock.now());
+        let operation = self.operation();
+        let now = self.front.cell.env.clock.now();
         let total = now - self.started;
         let called = self.called.map_or(self.started, |(_, at)| at);
         trace_context::describe(&self.span, "operation", operation);
@@ -352,7 +355,8 @@ impl Context {
                 bytes_in: received,
                 bytes_out: sent,
             };
-            let (cell, bucket) = (&self.front.cell, self.head.address.bucket.as_deref());
+            let cell = &self.front.cell;
+            let bucket = self.head.address.bucket.as_deref();
             cell.traffic.note(Hour::of(cell.env.clock.wall()), bucket, self.account, served);
         }
         if let Some(in_flight) = self.in_flight.take().filter(|_| went_well) {

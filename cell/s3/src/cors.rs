@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn only_a_named_origin_gets_credentials() {
-        let (named, open) =
-            (answer_headers(&rule("https://*.example"), "https://a.example"), answer_headers(&rule("*"), "x"));
+        let named = answer_headers(&rule("https://*.example"), "https://a.example");
+        let open = answer_headers(&rule("*"), "x");
         assert_eq!(named[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://a.example");
         assert_eq!(named[header::ACCESS_CONTROL_ALLOW_CREDENTIALS], "true");
         assert_eq!(open[header::ACCESS_CONTROL_ALLOW_ORIGIN], "*");

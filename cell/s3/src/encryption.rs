@@ -88,7 +88,9 @@ pub fn check_names(call: Call, head: &Head) -> Result<(), Error> {
 /// # Errors
 /// When a header is malformed, or two contradict each other.
 pub fn wanted(head: &Head) -> Result<RequestedEncryption, Error> {
-    let (algorithm, key, context) = (head.text(ALGORITHM)?, head.text(KEY_ID)?, head.text(CONTEXT)?);
+    let algorithm = head.text(ALGORITHM)?;
+    let key = head.text(KEY_ID)?;
+    let context = head.text(CONTEXT)?;
     let method = match (algorithm, CUSTOMER.read(head)?) {
         (Some(_), Some(_)) => {
             let why = "Server Side Encryption with Customer provided key is incompatible with the encryption method specified";
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_customers_key_is_refused_if_it_has_crossed_a_network_in_the_clear() {
-        let (key, md5) = (BASE64.encode([1; 32]), BASE64.encode(Md5::digest([1; 32])));
+        let key = BASE64.encode([1; 32]);
+        let md5 = BASE64.encode(Md5::digest([1; 32]));
         for (client, tls, is_taken) in [("192.0.2.1", false, false), ("192.0.2.1", true, true), ("::1", false, true)] {
             let mut sent = vec![(CUSTOMER.algorithm, AES256), (CUSTOMER.key, &key), (CUSTOMER.md5, &md5)];
             sent.extend([(headers::CLIENT, client)].into_iter().chain(tls.then_some((headers::TLS, "1.3"))));

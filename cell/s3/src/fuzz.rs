@@ -45,7 +45,8 @@ pub fn heads(input: &[u8]) {
     let _ = (head.call(), Stated::read(&head), content_headers(&head), tags::in_header(&head));
     let _ = (locks::in_headers(&head), locks::bypass(&head));
     let document = Bytes::copy_from_slice(document);
-    let (head, time) = (Arc::new(head), Timestamp(1_369_353_600_000));
+    let head = Arc::new(head);
+    let time = Timestamp(1_369_353_600_000);
     let values = RequestValues { head, document, time, form: None, web: None, region: "us-east-1".into() };
     Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(values.get(&key)));
 }

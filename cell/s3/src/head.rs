@@ -28,7 +28,8 @@ const SIGNING: &[&str] =
 impl Head {
     pub fn new(parts: Parts) -> Self {
         let Parts { method, uri, headers, .. } = parts;
-        let (address, query) = (Address::default(), Query::parse(uri.query().unwrap_or_default()));
+        let address = Address::default();
+        let query = Query::parse(uri.query().unwrap_or_default());
         Self { method, uri, address, bucket_is_in_host: false, query, headers }
     }
 

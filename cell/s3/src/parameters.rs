@@ -54,8 +54,8 @@ impl Parameters {
     }
 
     pub fn from_json(body: &[u8]) -> Result<Self, OpError> {
-        let (mut json, mut left) =
-            (serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body }), PARAMETERS_MAX);
+        let mut json = serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
+        let mut left = PARAMETERS_MAX;
         let why = match Json(&mut left).deserialize(&mut json).and_then(|root| json.end().map(|()| root)) {
             Ok(root) if body.trim_ascii_start().first().is_none_or(|first| *first == b'{') => return Ok(root),
             Ok(_) => "expected an object".to_owned(),
@@ -123,7 +123,8 @@ impl Parameters {
 
     /// The entries of a batch with their ids. The caller finishes each entry. SQS and SNS have the same names for these errors.
     pub fn batch(&mut self, name: &str) -> Result<Vec<(String, Self)>, OpError> {
-        let (members, mut entries) = (self.members(name), Vec::<(String, Self)>::new());
+        let members = self.members(name);
+        let mut entries = Vec::<(String, Self)>::new();
         if !(1..=BATCH_MAX).contains(&members.len()) {
             let code = if members.is_empty() { "EmptyBatchRequest" } else { "TooManyEntriesInBatchRequest" };
             return Err(error(

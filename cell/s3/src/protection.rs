@@ -58,7 +58,8 @@ impl S3Api {
 
     /// Counts the request against its account's limits, or refuses it.
     pub(super) fn limit(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
-        let (account, class) = (cx.account()?, Dimension::from(call.class()));
+        let account = cx.account()?;
+        let class = Dimension::from(call.class());
         let length = |name| cx.head.parsed::<u64>(name).ok().flatten();
         // Longer bodies are refused.
         let body = length("content-length").unwrap_or_default().min(PART_BYTES_MAX);
@@ -72,7 +73,8 @@ impl S3Api {
 
     /// Counts each item of a batch as a request, or refuses the batch. [`Self::limit`] has counted the first.
     pub(super) fn limit_batch(&self, cx: &Context, items: u64) -> Result<(), Error> {
-        let (account, class) = (cx.account()?, Dimension::from(cx.call()?.class()));
+        let account = cx.account()?;
+        let class = Dimension::from(cx.call()?.class());
         let added = self.gates.limiter.add_items(account, class, items.saturating_sub(1), cx.is_retry);
         added.map_err(|refused| self.over_limit(account, class, refused, 1))
     }
@@ -93,7 +95,9 @@ impl S3Api {
 
     /// Waits for admission. Its body is not read yet, so a refusal is cheap.
     pub(super) async fn admit(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
-        let (account, class, requests) = (cx.account()?, call.class(), cx.counts_for);
+        let account = cx.account()?;
+        let class = call.class();
+        let requests = cx.counts_for;
         let cost = Cost::of(call.work(), &declared(cx, call, self.cell.cut.chunk_bytes.into()));
         let priority = if cx.is_retry { Priority::Early } else { Priority::New };
         let ask =

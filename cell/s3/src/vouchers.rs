@@ -122,7 +122,8 @@ impl Voucher {
 /// Fuzz target: a voucher, and what is in one, which only cells of the fleet can make.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let (key, rng) = (FleetKey(CellKey::new([1; 32])), Rng::from_seed(1));
+    let key = FleetKey(CellKey::new([1; 32]));
+    let rng = Rng::from_seed(1);
     let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope");
     let open = |text: &str| Voucher::open(text.as_bytes(), &key, &scope, Timestamp(0));
     assert!(std::str::from_utf8(input).ok().and_then(open).is_none(), "a forged voucher");
@@ -160,7 +161,8 @@ impl S3Api {
             text = voucher.seal(&self.fleet_key, &self.cell.env.rng);
         }
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
-            let (who, max) = (voucher.holder.arn(), headers::VOUCHER_CHARACTERS_MAX * 3 / 4 / 1024);
+            let who = voucher.holder.arn();
+            let max = headers::VOUCHER_CHARACTERS_MAX * 3 / 4 / 1024;
             let message = format!(
                 "The policies of {who} are too large for access to buckets in other cells. Reduce their total size to less than about {max} KiB."
             );
@@ -238,7 +240,9 @@ mod tests {
     }
 
     fn voucher(holder: Identity) -> Voucher {
-        let (scope, signing_key, expires) = (scope_of(&scope()), [3; 32], Timestamp(9));
+        let scope = scope_of(&scope());
+        let signing_key = [3; 32];
+        let expires = Timestamp(9);
         Voucher {
             scope,
             signing_key,
@@ -254,7 +258,8 @@ mod tests {
 
     #[test]
     fn a_voucher_is_valid_for_its_scope_and_time_and_in_its_fleet() {
-        let (scope, account) = (scope(), AccountId::new(AccountId::FIRST).expect("in range"));
+        let scope = scope();
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
         let voucher = voucher(Identity::User { account, path: "/".into(), name: "bob".into(), id: "AIDA1".into() });
         let text = voucher.seal(&fleet("a"), &Rng::from_seed(1));
         let open = |letter, scope, now| Voucher::open(text.as_bytes(), &fleet(letter), scope, Timestamp(now));
@@ -291,7 +296,9 @@ mod tests {
     fn a_voucher_names_the_id_of_a_role_and_is_understood_without_it() {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let of_role = |id: Option<&str>| {
-            let (path, role, session) = ("/".into(), "reader".into(), "job".into());
+            let path = "/".into();
+            let role = "reader".into();
+            let session = "job".into();
             voucher(Identity::Session { account, path, role, id: id.map(str::to_owned), session })
         };
         let open = |text: &str| Voucher::open(text.as_bytes(), &fleet("a"), &scope(), Timestamp(8));

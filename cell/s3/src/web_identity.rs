@@ -53,13 +53,16 @@ impl S3Api {
         }
         claims.push(("aud".to_owned(), vec![audience]));
         let web = Arc::new(WebIdentity { provider: provider_arn(account, provider_name(&provider.issuer)), claims });
-        (cx.identity, cx.account, cx.web) = (Caller::Web(Arc::clone(&web)), Some(account), Some(web));
+        cx.identity = Caller::Web(Arc::clone(&web));
+        cx.account = Some(account);
+        cx.web = Some(web);
         Ok(())
     }
 
     /// The identity provider of an account with this URL.
     async fn provider(&self, cx: &Context, account: AccountId, issuer: &str) -> Result<IdentityProvider, Error> {
-        let (local, name) = (self.cell.index.local(), provider_name(issuer));
+        let local = self.cell.index.local();
+        let name = provider_name(issuer);
         let found = match local.identity_provider(account, name).map_err(OpError::from)? {
             // The node's own view may lack a provider that was just made.
             None => {

@@ -115,7 +115,8 @@ async fn instead(cx: &Context, pages: &Pages, path: &str, error: Error) -> Resul
         return Ok(Answer { status, ..found });
     }
     let title = format!("{} {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
-    let (code, message) = (error.code.name(), quick_xml::escape::escape(&*error.message));
+    let code = error.code.name();
+    let message = quick_xml::escape::escape(&*error.message);
     let text = format!(
         "<!DOCTYPE html>\n<html><head><title>{title}</title></head><body><h1>{title}</h1><p>{code}: {message}</p></body></html>\n"
     );

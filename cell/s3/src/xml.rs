@@ -39,7 +39,8 @@ impl Element {
     /// `None` if the document is malformed. A reference to a character that XML does not allow is left in `forbidden`.
     fn read(document: &str, forbidden: &mut Option<char>) -> Option<Self> {
         let mut reader = Reader::from_str(document);
-        let (mut open, mut count) = (vec![Self::default()], 0);
+        let mut open = vec![Self::default()];
+        let mut count = 0;
         loop {
             let event = reader.read_event().ok()?;
             if let Event::Start(tag) | Event::Empty(tag) = &event {

@@ -133,7 +133,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_check_that_started_before_a_pause_does_not_cover_later_requests() {
-        let (checks, account) = (Checks::new(Clock::system()), AccountId::PROBE);
+        let checks = Checks::new(Clock::system());
+        let account = AccountId::PROBE;
         let start = || Check { started: checks.clock.now(), reply: Reply::Current, is_index_current: true };
         let interrupted = start();
         tokio::time::advance(CHECK_VALID * 2).await;

@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_revocation_survives_a_restart_and_older_tables() {
-        let (dir, now) = (tempfile::tempdir().expect("a directory"), Clock::system().now());
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Clock::system().now();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let here = |version| CellRoutes { version, ..CellRoutes::default() };
         let mut known = KnownRoutes::load(dir.path());
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_router_is_forgotten_only_after_others_were_listed_without_it_for_a_while() {
-        let (mut known, start) = (KnownRoutes::default(), Clock::system().now());
+        let mut known = KnownRoutes::default();
+        let start = Clock::system().now();
         let [a, b] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let steps = [(vec![a, b], 2), (vec![], 2), (vec![], 2), (vec![a], 2), (vec![a], 1)];
         for (step, (routers, expected)) in (0..).zip(steps) {

@@ -33,7 +33,8 @@ pub struct LocalAccounts {
 
 impl LocalAccounts {
     pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<Checks>) -> Self {
-        let (status, applied) = (index.replica().watch(), index.replica().watch_applied());
+        let status = index.replica().watch();
+        let applied = index.replica().watch_applied();
         let (buckets, keys, epochs) = Default::default();
         Self { index, clock, routes, checks, status, applied, buckets, keys, epochs }
     }

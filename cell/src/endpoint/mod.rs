@@ -97,7 +97,8 @@ impl PublicEndpoint {
         spawn(&env, "endpoint checks", checks.run(Arc::clone(&routes), index));
         spawn(&env, "endpoint relay tests", Arc::clone(self).test_relay(routes, env.clock.clone()));
         if !self.listen(&endpoint, &options).await {
-            let (this, clock) = (Arc::clone(self), env.clock.clone());
+            let this = Arc::clone(self);
+            let clock = env.clock.clone();
             spawn(&env, "endpoint listeners", async move {
                 while !this.state.lock().is_stopping && !this.listen(&endpoint, &options).await {
                     clock.pause(LISTEN_RETRY).await;
@@ -130,12 +131,14 @@ impl PublicEndpoint {
         if problem.is_some() && problem != state.problem {
             tracing::error!(problem, "cannot open the cell endpoint; retrying");
         }
-        (state.listening, state.problem) = (result.ok(), problem);
+        state.listening = result.ok();
+        state.problem = problem;
         state.listening.is_some()
     }
 
     pub fn status(&self) -> EndpointStatus {
-        let (options, is_node_ready) = (self.file.endpoint.as_ref(), (self.waits)().is_empty());
+        let options = self.file.endpoint.as_ref();
+        let is_node_ready = (self.waits)().is_empty();
         let advertised = |Running { address, .. }: &Running| {
             let own = if address.ip().is_unspecified() { self.file.s3.ip() } else { address.ip() };
             SocketAddr::new(options.and_then(|options| options.advertise).unwrap_or(own), address.port())

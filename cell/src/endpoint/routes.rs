@@ -170,7 +170,9 @@ impl Routes {
         let mut routers = self.preferred_routers();
         routers.truncate(LOOKUP_ROUTERS_MAX);
         let mut servers = routers.iter().chain(&self.control_plane);
-        let (clock, mut pending, mut replies) = (&self.env.clock, FuturesUnordered::new(), Vec::new());
+        let clock = &self.env.clock;
+        let mut pending = FuturesUnordered::new();
+        let mut replies = Vec::new();
         let deadline = clock.now() + LOOKUP_TIMEOUT;
         let mut skipped = routers.len();
         while clock.now() < deadline {
@@ -218,7 +220,8 @@ impl Routes {
         if *saved == *self.known.borrow() {
             return;
         }
-        let (known, data) = (self.known.borrow().clone(), self.data.clone());
+        let known = self.known.borrow().clone();
+        let data = self.data.clone();
         match self.env.tasks.blocking(move || known.save(&data).map(|()| known)).await {
             Ok(Ok(known)) => *saved = known,
             Ok(Err(error)) => tracing::error!(%error, "cannot save the endpoint's routes"),
@@ -233,7 +236,8 @@ impl Routes {
         }
 
         let control_plane = Endpoints::new(self.client.clone(), &self.control_plane);
-        let (mut swept, mut last_round) = (Reply::None, self.env.clock.now());
+        let mut swept = Reply::None;
+        let mut last_round = self.env.clock.now();
         loop {
             let reply = match self.list_routers(&control_plane, &index).await {
                 Ok(()) => Reply::Current,

@@ -18,7 +18,8 @@ use tower::Service as _;
 impl PublicEndpoint {
     /// The route for the admin listener.
     pub(super) fn admin_routes(self: &Arc<Self>, token: Token) -> axum::Router {
-        let (endpoint, tokens) = (Arc::clone(self), Arc::<[Token]>::from([token]));
+        let endpoint = Arc::clone(self);
+        let tokens = Arc::<[Token]>::from([token]);
         let show = get(async move || Json(endpoint.admin_status().await));
         axum::Router::new().route(STATUS_PATH, show).route_layer(from_fn_with_state(tokens, auth::require))
     }

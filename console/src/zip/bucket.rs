@@ -50,7 +50,8 @@ impl Bucket {
             .query("encoding-type", "url")
             .query("list-type", "2")
             .query("prefix", prefix);
-        let (mut objects, mut key_bytes) = (Vec::new(), 0);
+        let mut objects = Vec::new();
+        let mut key_bytes = 0;
         for _ in 0..limits::ZIP_PAGES_MAX {
             let document = read_document(self.get(&request, "list the folder").await?).await?;
             let page = Listing::parse(&document).ok_or_else(malformed)?;

@@ -98,7 +98,9 @@ pub struct Place<'a> {
 /// # Errors
 /// When the directories cannot be listed.
 pub fn run(home: &Home, place: Place<'_>, clock: &Clock) -> Result<Checked, HostError> {
-    let (id, cores, memory_bytes) = (machine::id(), machine::cores(), machine::memory_bytes());
+    let id = machine::id();
+    let cores = machine::cores();
+    let memory_bytes = machine::memory_bytes();
     let mut machine = Machine { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
     let mut lines = vec![memory(&machine)];
     lines.extend(place.address.map(address));
@@ -179,7 +181,8 @@ fn free_ports(roles: Roles) -> Line {
 }
 
 fn disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<Line> {
-    let (shown, real) = (dir.display(), dir.canonicalize().unwrap_or_else(|_| dir.to_owned()));
+    let shown = dir.display();
+    let real = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let (point, kind) = machine::file_system(mounts, &real).unwrap_or(("/", "unknown"));
     let mount = "sudo mkfs.ext4 DEVICE, add it to /etc/fstab, and mount it";
     let mut lines = vec![

@@ -64,7 +64,9 @@ impl Configs<'_> {
     /// When the build has no valid name, or the overrides cannot be read. The same holds for all calls below.
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
     pub fn control_plane(&self, node: NodeId) -> Result<Service, HostError> {
-        let (api, peer, identity) = (self.own(ports::API), self.own(ports::PEER), self.identity);
+        let api = self.own(ports::API);
+        let peer = self.own(ports::PEER);
+        let identity = self.identity;
         let mut apis = self.apis();
         apis.extend(Some(api).filter(|api| !apis.contains(api)));
         let config = toml! {
@@ -95,7 +97,8 @@ impl Configs<'_> {
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
     pub fn router(&self) -> Result<Service, HostError> {
-        let (s3, admin) = (self.any(ports::S3), self.own(ports::ROUTER_ADMIN));
+        let s3 = self.any(ports::S3);
+        let admin = self.own(ports::ROUTER_ADMIN);
         let config = toml! {
             data = (self.file(ROUTER))
             s3 = (s3.to_string())
@@ -136,7 +139,8 @@ impl Configs<'_> {
     }
 
     pub fn node(&self, which: &NodeRef, setup: &NodeSetup) -> Result<Service, HostError> {
-        let (dir, node) = (self.home.node(which), &which.node);
+        let dir = self.home.node(which);
+        let node = &which.node;
         let config = Table::try_from(NodeConfig {
             cell: &which.cell,
             node: node.node,

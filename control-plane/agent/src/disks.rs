@@ -7,7 +7,8 @@ use toml::{Table, Value};
 
 /// Lists each file system once, starting with the host's own.
 pub(super) fn report(home: &Home) -> Result<Vec<DiskReport>, HostError> {
-    let (mut devices, mut disks) = (BTreeSet::new(), Vec::new());
+    let mut devices = BTreeSet::new();
+    let mut disks = Vec::new();
     for dir in [home.dir.clone()].into_iter().chain(home.disks()?) {
         let free_bytes = match machine::free_bytes(&dir) {
             // A failed data disk has no usable space, and its node reports the failure.
@@ -16,7 +17,8 @@ pub(super) fn report(home: &Home) -> Result<Vec<DiskReport>, HostError> {
         };
         let device = dir.metadata().ok().map(|found| found.dev());
         if devices.insert(device) {
-            let (path, rotational) = (dir.display().to_string(), device.and_then(is_rotational));
+            let path = dir.display().to_string();
+            let rotational = device.and_then(is_rotational);
             disks.push(DiskReport { path, free_bytes, rotational });
         }
     }

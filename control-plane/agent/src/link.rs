@@ -119,8 +119,8 @@ impl Link {
         let path = format!("{path}/{build}");
         let request = self.client.request(Method::GET, from, &path, full(""));
         let opened = async { self.client.open(request?, CALL_TIMEOUT).await };
-        let (mut body, mut left) =
-            (opened.await.map_err(|error| failed(error.to_string()))?.into_body(), BUILD_BYTES_MAX);
+        let mut body = opened.await.map_err(|error| failed(error.to_string()))?.into_body();
+        let mut left = BUILD_BYTES_MAX;
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|error| failed(error.to_string()))?.into_data() else { continue };
             left = left

@@ -77,7 +77,8 @@ pub fn measure(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
         let file = fs::File::create(&path)?;
         fs::remove_file(&path)?;
         let rate = |piece: &[u8]| -> io::Result<u64> {
-            let (began, mut count) = (clock.now(), 0);
+            let began = clock.now();
+            let mut count = 0;
             while count == 0 || (clock.now() - began < MEASURED_FOR && count * piece.len() as u64 <= MEASURED_BYTES) {
                 file.write_all_at(piece, count * piece.len() as u64)?;
                 file.sync_data()?;

@@ -55,7 +55,8 @@ struct Shared {
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let (home, env) = (Home::new(&arguments.data)?, Env::system());
+    let home = Home::new(&arguments.data)?;
+    let env = Env::system();
     let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
     if let Some(config) = arguments.supervise {
         let _lock = private_dir(&home.dir).map_err(anyhow::Error::from).and_then(|()| lock(&home))?;
@@ -69,7 +70,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
             home.dir.display()
         )
     })?;
-    let (_lock, labels) = (lock(&home)?, vec![("host", identity.name.to_string())]);
+    let _lock = lock(&home)?;
+    let labels = vec![("host", identity.name.to_string())];
     let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels })?;
     open_files::raise()?;
     let wire = Wire::open(Some(&home.tls()), &[], &env)?;
@@ -112,7 +114,8 @@ async fn carry_out(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
 }
 
 async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
-    let (mut failure, mut tag) = (None, None);
+    let mut failure = None;
+    let mut tag = None;
     let current = || {
         let shared = shared.lock();
         let mut report = shared.report.clone()?;

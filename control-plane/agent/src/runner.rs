@@ -73,7 +73,9 @@ pub struct Pass {
 
 impl Agent {
     pub fn new(home: Home, identity: Identity, overrides: PathBuf, env: Env) -> Self {
-        let (processes, restarts, checked) = (home.processes(), Restarts::default(), BTreeMap::new());
+        let processes = home.processes();
+        let restarts = Restarts::default();
+        let checked = BTreeMap::new();
         Self { home, identity, overrides, processes, restarts, checked, version: 0, env }
     }
 
@@ -107,9 +109,12 @@ impl Agent {
         }
         builds::set_on_trial(&self.home, orders.builds.on_trial.as_deref())?;
         let orders = &self.with_running_builds(orders)?;
-        let (home, identity, overrides) = (self.home.clone(), self.identity.clone(), self.overrides.clone());
+        let home = self.home.clone();
+        let identity = self.identity.clone();
+        let overrides = self.overrides.clone();
         let configs = Configs { home: &home, identity: &identity, orders, overrides: &overrides };
-        let (mut services, mut is_done) = (Vec::new(), true);
+        let mut services = Vec::new();
+        let mut is_done = true;
         if let Some(node) = orders.control_plane_node {
             services.push((
                 CONTROL_PLANE.to_owned(),
@@ -175,7 +180,8 @@ impl Agent {
         may_restart: bool,
         pass: &mut Pass,
     ) -> Result<(), HostError> {
-        let (name, now) = (&service.spec.name, self.env.clock.now());
+        let name = &service.spec.name;
+        let now = self.env.clock.now();
         let program = Path::new(&service.spec.argv[0]);
         if !program.exists() {
             return Err(HostError::Invalid {
@@ -267,7 +273,8 @@ impl Agent {
 
     /// Has the program itself check a configuration with the overrides from `file`.
     async fn check(&mut self, service: &Service, endpoint: Option<&str>, file: &Path) -> Result<(), HostError> {
-        let (key, argv) = ((service.spec.name.clone(), file.to_owned()), &service.spec.argv);
+        let key = (service.spec.name.clone(), file.to_owned());
+        let argv = &service.spec.argv;
         let config = [service.config.as_str(), endpoint.unwrap_or_default()].concat();
         let now = self.env.clock.now();
         let holds = |known: &CheckedConfig| {

@@ -62,7 +62,8 @@ impl Host {
 
     async fn order(&mut self, duty: Duty, build: &str, nodes: &[(NodeRef, Action)]) -> Report {
         let nodes = nodes.iter().cloned().map(|(node, action)| NodeOrder { node, action }).collect();
-        let (control_plane, build) = (Vec::new(), build.into());
+        let control_plane = Vec::new();
+        let build = build.into();
         let orders = Orders {
             version: 1,
             duty,
@@ -117,7 +118,8 @@ fn node(cell: &str, number: u8) -> NodeRef {
 
 fn run() -> (NodeRef, Action) {
     let secret = || Secret("s".into());
-    let (region, blueprint) = ("r".into(), String::new());
+    let region = "r".into();
+    let blueprint = String::new();
     let setup = NodeSetup {
         region,
         blueprint,
@@ -182,7 +184,8 @@ async fn a_process_that_runs_is_restarted_only_in_the_turn_of_its_host() {
 async fn a_rollout_restarts_only_the_process_that_it_names_and_marks_its_build() {
     let mut host = Host::new();
     let pid = host.started().await;
-    let (of, on_trial) = ([("c1-1".into(), "2".into())].into(), Some("2".into()));
+    let of = [("c1-1".into(), "2".into())].into();
+    let on_trial = Some("2".into());
     host.builds = Builds { of, restarts: Some("router".into()), next: None, on_trial };
     host.order(Duty::Serve, "1", &[run()]).await;
     assert_eq!(host.pid(), Some(pid));

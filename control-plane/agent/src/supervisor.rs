@@ -95,7 +95,8 @@ pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
     let token_file =
         if configured.name.is_some() { &configured.token_file } else { &configured.control_plane_token_file };
     let token_file = token_file.as_ref().context("the configuration has no token for the control plane")?;
-    let (token, wire) = (config::read_token(token_file)?, Wire::open(configured.tls.as_ref(), &[], &env)?);
+    let token = config::read_token(token_file)?;
+    let wire = Wire::open(configured.tls.as_ref(), &[], &env)?;
     let control_plane =
         if configured.control_plane.is_empty() { Vec::from_iter(configured.api) } else { configured.control_plane };
     anyhow::ensure!(!control_plane.is_empty(), "no control plane address is configured");
@@ -141,7 +142,8 @@ fn warn_once(last: &mut Option<String>, now: Option<String>) {
 
 impl Supervisor {
     async fn keep_running(&self) {
-        let (mut restarts, mut trouble) = (Restarts::default(), None);
+        let mut restarts = Restarts::default();
+        let mut trouble = None;
         loop {
             warn_once(&mut trouble, self.pass(&mut restarts).await.err().map(|error| error.to_string()));
             sleep(AGENT_INTERVAL).await;
@@ -152,7 +154,8 @@ impl Supervisor {
     async fn pass(&self, restarts: &mut Restarts) -> Result<(), HostError> {
         // A new machine waits to be told: the fleet may write formats that this build does not read.
         let Some(orders) = self.orders.lock().clone() else { return Ok(()) };
-        let (home, now) = (&self.link.home, self.env.clock.now());
+        let home = &self.link.home;
+        let now = self.env.clock.now();
         let build = orders.build.as_deref().unwrap_or(build::own());
         let dir = builds::dir(home, build)?;
         if !dir.is_dir() {
@@ -197,7 +200,8 @@ impl Supervisor {
     }
 
     async fn keep_reporting(&self) {
-        let (mut trouble, mut tag) = (None, None);
+        let mut trouble = None;
+        let mut tag = None;
         loop {
             let failed = self.report(&mut tag).await.err();
             warn_once(
@@ -209,7 +213,8 @@ impl Supervisor {
     }
 
     fn describe(&self) -> Result<ServerReport, HostError> {
-        let (home, run) = (&self.link.home, self.processes.find(SERVER)?);
+        let home = &self.link.home;
+        let run = self.processes.find(SERVER)?;
         Ok(ServerReport {
             server: self.server.clone(),
             running: run.as_ref().and_then(|run| run.running()),
@@ -244,7 +249,8 @@ impl Supervisor {
     }
 
     fn save(&self, orders: ServerOrders) -> Result<(), HostError> {
-        let (home, known) = (&self.link.home, self.orders.lock().clone());
+        let home = &self.link.home;
+        let known = self.orders.lock().clone();
         let orders = with_known_build(orders, known.as_ref());
         if known.as_ref() != Some(&orders) {
             home::write(&home.file(ORDERS), &orders)?;

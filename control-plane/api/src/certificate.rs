@@ -214,7 +214,9 @@ pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<
 
 /// Checks time, blueprint, build, cell and profile.
 fn for_what(statement: &Statement, expected: &Expectations<'_>) -> Result<(), Refusal> {
-    let (issued, expires, now) = (statement.issued, statement.expires, expected.now);
+    let issued = statement.issued;
+    let expires = statement.expires;
+    let now = expected.now;
     if issued > now.plus(CLOCK_SKEW) {
         return Err(Refusal::NotYetIssued { ahead_ms: issued.0 - now.0 });
     }
@@ -247,7 +249,8 @@ pub fn outside_band(statement: &Statement, reference: &Reference<'_>) -> Vec<Ref
         let found = statement.figure(phase, figure);
         let of = reference.statement.figure(phase, figure)?;
         let by = of.saturating_mul(band_percent) / 100;
-        let (least, most) = (of.saturating_sub(by), of.saturating_add(by));
+        let least = of.saturating_sub(by);
+        let most = of.saturating_add(by);
         let found = found.unwrap_or(0);
         let inside = (least..=most).contains(&found);
         (!inside).then(|| Refusal::OutsideBand { phase, figure: figure.into(), found, band_percent, least, most })
@@ -313,7 +316,8 @@ impl Criterion {
     }
 
     fn refusal(&self) -> Refusal {
-        let (what, threshold) = (self.what.clone(), self.threshold);
+        let what = self.what.clone();
+        let threshold = self.threshold;
         Refusal::Failed { phase: self.phase, what, found: self.found, threshold }
     }
 }

@@ -111,7 +111,8 @@ mod tests {
     use bulkhead_model::api::cell::{AccessReason, DecidingStatement, PolicyHolder};
 
     fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, sid: Option<&str>) -> AccessReason {
-        let (policy, sid) = (policy.map(str::to_owned), sid.map(str::to_owned));
+        let policy = policy.map(str::to_owned);
+        let sid = sid.map(str::to_owned);
         AccessReason::Statement(DecidingStatement { allows, holder, policy, managed: false, number: 2, sid })
     }
 

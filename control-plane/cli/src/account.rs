@@ -244,7 +244,8 @@ impl Command {
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         match self {
             Self::Create { name, email, limits, quota, reserve, regions, apart } => {
-                let (limits, unlimited) = (limits.over(AccountLimits::default()), quota.unlimited());
+                let limits = limits.over(AccountLimits::default());
+                let unlimited = quota.unlimited();
                 let quota = quota.over(Quota::default());
                 let reserve = reserve.into();
                 let wanted = CreateAccount { name, email, limits, quota, reserve, unlimited, regions, apart };

@@ -198,7 +198,8 @@ pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> St
     let warning = |quota: Option<u64>, capacity: u64, show: fn(u64) -> String| {
         // A capacity of 0 means that the blueprint declares none.
         let Some(quota) = quota.filter(|quota| capacity > 0 && *quota > capacity) else { return String::new() };
-        let (quota, capacity) = (show(quota), show(capacity));
+        let quota = show(quota);
+        let capacity = show(capacity);
         format!(
             "Warning: the quota of {quota} exceeds the capacity of cell {cell} ({capacity}). An account cannot span cells.\n"
         )

@@ -200,7 +200,8 @@ fn restore(session: &Session, directory: &Path, paths: &[PathBuf], overwrite: bo
 }
 
 fn diff(session: &Session, other: &Path, json: bool) -> Result<Output, Error> {
-    let (old, line) = (open(session)?, |change: &Change| format!("{:8}  {}", change.change, change.path));
+    let old = open(session)?;
+    let line = |change: &Change| format!("{:8}  {}", change.change, change.path);
     let Some(url) = other.to_str().filter(|other| other.starts_with("s3://")) else {
         return stream(json, line, |print| archive::diff_directory(&old, other, print));
     };

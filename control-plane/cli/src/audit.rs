@@ -70,7 +70,9 @@ impl Audit {
 
     /// Reads pages until there is a full page of entries to show, or the log ends. Also returns the number of hidden entries.
     async fn entries(&self, api: &Connection, show_internal: bool) -> Result<(Vec<AuditEntry>, usize), CliError> {
-        let (mut entries, mut hidden, mut after) = (Vec::new(), 0, self.after);
+        let mut entries = Vec::new();
+        let mut hidden = 0;
+        let mut after = self.after;
         loop {
             let page = api.call(access::AUDIT.target().with("after", Some(after)).with_all(&self.query())).await?;
             let is_last = page.len() < AUDIT_PER_ANSWER;
@@ -226,7 +228,8 @@ fn changed(entry: &AuditEntry) -> String {
         (None, _) => "created".into(),
         (_, None) => "removed".into(),
         (Some(_), Some(_)) => {
-            let (before, after) = (fields(&entry.before), fields(&entry.after));
+            let before = fields(&entry.before);
+            let after = fields(&entry.after);
             let names: Vec<_> = after.iter().filter(|(name, value)| before.get(*name) != Some(value)).collect();
             names
                 .into_iter()

@@ -320,14 +320,16 @@ impl Scope {
 
 /// Starts backups and waits until each one has failed or includes all changes made before the command.
 async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
-    let (clock, mut all): (_, Backups) = (Clock::system(), api.send(backups::START, scope).await?);
+    let clock = Clock::system();
+    let mut all: Backups = api.send(backups::START, scope).await?;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let asked: BTreeMap<_, _> = all.accounts.iter().map(|one| (one.account_id, one.due)).collect();
     let is_running = |one: &AccountBackup| {
         one.why.is_none()
             && asked.get(&one.account_id).is_some_and(|due| one.last.as_ref().is_none_or(|last| last.at < *due))
     };
-    let (mut progress, total) = (Progress::start(), asked.len() as u64);
+    let mut progress = Progress::start();
+    let total = asked.len() as u64;
     while all.accounts.iter().any(is_running) && clock.now() < deadline {
         let running = all.accounts.iter().map(|one| u64::from(is_running(one))).sum::<u64>();
         let amount = match all.accounts.as_slice() {
@@ -388,7 +390,8 @@ impl Restore {
         let what = match self.bucket {
             None => Restored::Account { to: self.to },
             Some(bucket) => {
-                let (into, is_one_key) = (self.into.unwrap_or_else(|| bucket.clone()), self.key.is_some());
+                let into = self.into.unwrap_or_else(|| bucket.clone());
+                let is_one_key = self.key.is_some();
                 let locks = if self.keep_locks {
                     "Nobody can shorten a compliance retention that is restored."
                 } else {
@@ -406,7 +409,8 @@ impl Restore {
             return ended(api, vec![begun], String::new(), self.wait).await;
         }
         let selected = backup_selection::select(api, self.cell.as_ref()).await?;
-        let (mut begun, mut refusals) = (Vec::new(), selected.failures);
+        let mut begun = Vec::new();
+        let mut refusals = selected.failures;
         for account in selected.accounts {
             match begin(api, account, &wanted).await {
                 Ok(one) => begun.push(one),
@@ -450,7 +454,9 @@ fn list_text(all: &Backups, names: &Names) -> String {
         .last_good_drill
         .as_ref()
         .map(|drill| format!("{}  {}", time(drill.began), sentence(drill, names).trim_end()));
-    let (every, full, keep) = (count(every_hours, "hour"), count(full_days, "day"), count(keep_days, "day"));
+    let every = count(every_hours, "hour");
+    let full = count(full_days, "day");
+    let keep = count(keep_days, "day");
     let head = facts(&[
         ("target", to.clone()),
         ("schedule", format!("every {every}, full backup every {full}, kept for {keep}")),
@@ -471,8 +477,8 @@ fn accounts_text(accounts: &[AccountBackup], names: &Names) -> String {
         );
         [names.of(one.account_id), at, objects, size, written, time(one.due), one.why.clone().unwrap_or_default()]
     };
-    let (rows, hint): (Vec<_>, _) =
-        (accounts.iter().map(row).collect(), "No accounts are backed up. Run `bulkhead backup start --all`.");
+    let rows: Vec<_> = accounts.iter().map(row).collect();
+    let hint = "No accounts are backed up. Run `bulkhead backup start --all`.";
     table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, hint)
 }
 

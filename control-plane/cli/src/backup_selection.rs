@@ -49,7 +49,8 @@ pub async fn outdated(api: &Connection) -> Result<String, CliError> {
 
 /// The lost accounts of a cell, or of the whole fleet.
 pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected, CliError> {
-    let (mut cells, mut lost): (Vec<Cell>, _) = (api.call(cells::LIST).await?, Vec::new());
+    let mut cells: Vec<Cell> = api.call(cells::LIST).await?;
+    let mut lost = Vec::new();
     cells.retain(|cell| only.is_none_or(|only| *only == cell.cell));
     for Cell { cell, state, .. } in &cells {
         if *state == CellState::Lost {
@@ -67,12 +68,14 @@ pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected,
     }
     // The directory knows which accounts a cell had when it was written off. A backup only says where its account was earlier.
     let is_gone = |cell: &Cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired);
-    let (has_list, mut unlisted) = (only.is_some() && cells.iter().any(is_gone), String::new());
+    let has_list = only.is_some() && cells.iter().any(is_gone);
+    let mut unlisted = String::new();
     for one in stored.into_values().filter(|one| only.is_none_or(|cell| may_have_been_in(one, cell))) {
         if !has_list || one.purged {
             candidates.push(one);
         } else if one.cell.is_none() {
-            let (id, name) = (one.account_id, label(&one));
+            let id = one.account_id;
+            let name = label(&one);
             unlisted += &format!(
                 "Account {name} was not written off with this cell. If it is lost, run `bulkhead backup restore {id}`.\n"
             );
@@ -116,7 +119,8 @@ mod tests {
     #[test]
     fn only_lost_accounts_are_restored_and_one_without_a_backup_is_a_failure() {
         let cell: CellId = "c1".parse().expect("a label");
-        let (at, chain) = (Timestamp(1), "1-a".to_owned());
+        let at = Timestamp(1);
+        let chain = "1-a".to_owned();
         let point = BackupPoint { at, chain, index: 0, cell: cell.clone(), objects: 0, bytes: 0, written: 0 };
         let stored = |n, name: &str| StoredBackups {
             account_id: AccountId::new(AccountId::FIRST + n).expect("in range"),

@@ -134,7 +134,8 @@ impl Command {
                 Ok(Output::new(canonical, &Shown::of(&blueprint)))
             }
             Self::Print { file } => {
-                let (text, blueprint) = (text_of(&file)?, read(&file)?);
+                let text = text_of(&file)?;
+                let blueprint = read(&file)?;
                 Ok(Output::new(text, &Shown::of(&blueprint)))
             }
         }
@@ -208,7 +209,8 @@ fn redundancy(blueprint: &Blueprint) -> (&'static str, String) {
     match blueprint.redundancy {
         Redundancy::Replicate { copies } => ("copies", copies.to_string()),
         Redundancy::Erasure(Erasure { scheme, after_seconds, blob_bytes_min }) => {
-            let (size, age) = (bytes(blob_bytes_min), rounded_up(Duration::from_secs(after_seconds)));
+            let size = bytes(blob_bytes_min);
+            let age = rounded_up(Duration::from_secs(after_seconds));
             ("coding", format!("{scheme} for objects of {size} or more, after {age}; otherwise 3 copies"))
         }
     }
@@ -217,7 +219,8 @@ fn redundancy(blueprint: &Blueprint) -> (&'static str, String) {
 pub fn text(blueprint: &Blueprint) -> String {
     let capacity = &blueprint.capacity;
     let repair = blueprint.repair_times();
-    let (disk_rate, network) = (bytes(repair.disk_bytes_per_second), bytes(repair.network_bytes_per_second));
+    let disk_rate = bytes(repair.disk_bytes_per_second);
+    let network = bytes(repair.network_bytes_per_second);
     facts(&[
         ("name", blueprint.name.clone()),
         ("hash", blueprint.hash()),

@@ -122,7 +122,8 @@ impl Settings {
             // The console chooses the control plane node.
             let any_node = vec![(Ipv4Addr::UNSPECIFIED, 0).into()];
             let connection = Connection::new(session.client.clone(), any_node, &session.file);
-            let (idempotency_key, session) = (self.idempotency_key.clone(), Some(Arc::new(session)));
+            let idempotency_key = self.idempotency_key.clone();
+            let session = Some(Arc::new(session));
             return Ok(Connection { idempotency_key, session, ..connection });
         }
         let token_file = self.token_file.clone().unwrap_or_else(|| self.data.join("admin.token"));
@@ -220,7 +221,8 @@ pub struct Connection {
 impl Connection {
     /// A connection to whichever of these addresses answers.
     pub fn new(client: Client, addresses: Vec<SocketAddr>, token_file: &Path) -> Self {
-        let (token_file, preferred) = (token_file.to_owned(), Arc::default());
+        let token_file = token_file.to_owned();
+        let preferred = Arc::default();
         Self { client, addresses, preferred, token_file, session: None, idempotency_key: None, in_use: Vec::new() }
     }
 
@@ -373,7 +375,8 @@ impl Connection {
             headers.insert(IDEMPOTENCY_KEY, key.clone());
         }
         let answer = self.client.call(request, API_TIMEOUT, API_ANSWER_BYTES_MAX).await?;
-        let (status, body) = (answer.status(), answer.into_body());
+        let status = answer.status();
+        let body = answer.into_body();
         if status.is_success() {
             return Ok(body);
         }

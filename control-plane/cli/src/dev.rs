@@ -29,7 +29,8 @@ impl Command {
             Self::Up(wanted) if !wanted.foreground => local_fleet::up(&settings.data, wanted).await,
             Self::Up(wanted) => {
                 // An interrupt during startup stops the processes that have already started.
-                let (data, requested) = (&settings.data, shutdown::requested());
+                let data = &settings.data;
+                let requested = shutdown::requested();
                 let up = async {
                     println!("{}", local_fleet::up(data, wanted).await?.render(false));
                     std::future::pending::<Result<(), CliError>>().await

@@ -163,7 +163,8 @@ async fn list(api: &Connection, name: Option<&str>) -> Result<Output, CliError> 
 }
 
 fn text(nodes: &[NodeDisks]) -> String {
-    let (mut rows, mut notes) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut notes = String::new();
     for NodeDisks { node, disks, redundancy, shard_disks, unreachable } in nodes {
         for disk in disks {
             rows.push(row(node, disk));

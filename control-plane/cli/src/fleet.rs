@@ -86,7 +86,8 @@ fn bar(of: &FleetDimension) -> String {
         let exact = u128::from(figure) * u128::from(BAR) / u128::from(of.capacity.max(1));
         u64::try_from(exact).unwrap_or(BAR).min(BAR)
     };
-    let (used, limit) = (place(of.used), place(of.soft_limit));
+    let used = place(of.used);
+    let limit = place(of.soft_limit);
     // Any usage shows at least one mark.
     let used = if of.used > 0 { used.max(1) } else { used };
     let cell = |at: u64| match at {

@@ -266,7 +266,9 @@ pub async fn main() -> ExitCode {
             return ExitCode::from(USAGE_STATUS);
         }
     };
-    let (json, failure_status, settings) = (arguments.json, arguments.failure_status(), arguments.settings.clone());
+    let json = arguments.json;
+    let failure_status = arguments.failure_status();
+    let settings = arguments.settings.clone();
     // The accounts in the errors of `login` may belong to another fleet than the one that `settings` select.
     let settings = (!matches!(arguments.command, Command::Login(_))).then_some(settings);
     let error = match run(arguments).await {

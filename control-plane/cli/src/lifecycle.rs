@@ -32,7 +32,8 @@ fn text(cell: &str, shown: &CellLifecycle, names: &Names) -> String {
 
 fn pass(cell: &str, pass: &LifecyclePass) -> String {
     let LifecyclePass { began, node, running, reported } = pass;
-    let (began, reported) = (time(*began), time(*reported));
+    let began = time(*began);
+    let reported = time(*reported);
     if *running {
         format!("\nA pass has been running on {cell}-{node} since {began} (last update: {reported}).\n")
     } else {
@@ -44,7 +45,8 @@ fn rows(bucket: &BucketLifecycle, names: &Names) -> Vec<[String; 10]> {
     let at = |time_of: Option<Timestamp>| time_of.map_or_else(|| "not yet".to_owned(), time);
     let row = |figures: [String; 6]| {
         let [rule, examined, expired, freed, locked, left] = figures;
-        let (name, account) = (bucket.bucket.clone(), names.of(bucket.account));
+        let name = bucket.bucket.clone();
+        let account = names.of(bucket.account);
         [name, account, at(bucket.began), at(bucket.ended), rule, examined, expired, freed, locked, left]
     };
     if bucket.rules.is_empty() {

@@ -93,8 +93,8 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
 
 /// Releases an account's kept copies and waits until they are deleted or a deletion is blocked.
 async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Result<Output, CliError> {
-    let (copies, clock): (Vec<KeptCopy>, _) =
-        (api.call(moves::RELEASE.of(account).with("force", force.then_some(true))).await?, Clock::system());
+    let copies: Vec<KeptCopy> = api.call(moves::RELEASE.of(account).with("force", force.then_some(true))).await?;
+    let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let is_released = |one: &KeptCopy| {
         one.until == Timestamp::default()
@@ -190,13 +190,17 @@ fn updated(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, Cli
 
 /// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move.
 pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, CliError> {
-    let (clock, mut told) = (Clock::system(), BTreeMap::new());
-    let (began, deadline) = (clock.wall(), clock.now() + Duration::from_secs(wait.wait));
+    let clock = Clock::system();
+    let mut told = BTreeMap::new();
+    let began = clock.wall();
+    let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut one = api.call(moves::DRAIN.of(&cell)).await?;
-    let (mut progress, total) = (Progress::start(), one.accounts);
+    let mut progress = Progress::start();
+    let total = one.accounts;
     while matches!(one.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let (left, waited) = (count(one.accounts, "account"), duration(Duration::from_secs(wait.wait)));
+            let left = count(one.accounts, "account");
+            let waited = duration(Duration::from_secs(wait.wait));
             return Err(CliError::Refused(format!(
                 "cell {cell} still has {left} (including copies) after {waited}; the drain continues (see `bulkhead account moves`). \
                  It also waits for any restore into the cell"
@@ -243,7 +247,8 @@ fn route(one: &AccountMove, names: &Names) -> String {
 }
 
 fn sentence(one: &AccountMove, names: &Names) -> String {
-    let (route, details) = (route(one, names), details(one));
+    let route = route(one, names);
+    let details = details(one);
     let details = if details.is_empty() { details } else { format!(": {details}") };
     match one.state {
         MoveState::Possible => format!("Would move {route}{details}. Nothing was changed.\n"),
@@ -257,7 +262,8 @@ fn sentence(one: &AccountMove, names: &Names) -> String {
 fn details(one: &AccountMove) -> String {
     let mut parts = Vec::new();
     if let Some(of) = &one.progress {
-        let (objects, size) = (count(of.objects, "object"), bytes(of.bytes));
+        let objects = count(of.objects, "object");
+        let size = bytes(of.bytes);
         parts.push(if one.state == MoveState::Possible && of.objects_copied == 0 {
             format!("{objects}, {size}")
         } else {

@@ -92,7 +92,8 @@ pub struct Shown {
 
 impl From<RunFile> for Shown {
     fn from(run: RunFile) -> Self {
-        let (alive, pid) = (run.is_alive(), run.instance.as_ref().map(|instance| instance.pid));
+        let alive = run.is_alive();
+        let pid = run.instance.as_ref().map(|instance| instance.pid);
         let RunFile { name, role, cell, az, node, instance: _, argv, mut addresses, log, held, stopped: _ } = run;
         if let (Role::Cell, Some(config)) = (role, argv.last()) {
             addresses.extend(endpoint_file::listeners(config.as_ref()));
@@ -141,7 +142,8 @@ pub fn address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
 
 /// Starts processes. If one exits within `wait`, the error includes the end of its log.
 async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
-    let (mut lines, mut started) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut started = Vec::new();
     for name in names {
         let run = processes.get(&name)?;
         has_data(&run)?;

@@ -87,7 +87,8 @@ impl Command {
 pub async fn watch(api: &Connection, begun: Operation, wait: Wait, hint: &str) -> Result<Operation, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
-    let (mut operation, mut told) = (begun, None::<OperationStep>);
+    let mut operation = begun;
+    let mut told = None::<OperationStep>;
     let mut progress = Progress::start();
     let shows_stages = progress.has_bar() && operation.kind == OperationKind::StampCell;
     let expected = if shows_stages { last_stamp_time(api, &operation.target).await } else { None };
@@ -107,7 +108,9 @@ pub async fn watch(api: &Connection, begun: Operation, wait: Wait, hint: &str) -
             }
             OperationState::Running if wait.wait == 0 => return Ok(operation),
             OperationState::Running if clock.now() >= deadline => {
-                let (what, target, id) = (kind(operation.kind), &operation.target, operation.id);
+                let what = kind(operation.kind);
+                let target = &operation.target;
+                let id = operation.id;
                 return Err(wait.timed_out(&format!("{what} {target}"), &format!("`bulkhead operation show {id}`")));
             }
             OperationState::Running => {}
@@ -169,7 +172,8 @@ fn list_text(all: &[Operation], names: &Names) -> String {
     let row = |one: &Operation| {
         let last = one.steps.last().map(|step| step.what.clone()).unwrap_or_default();
         let target = account_of(one).map_or_else(|| one.target.clone(), |id| names.of(id));
-        let (what, id) = (format!("{} {target}", kind(one.kind)), one.id.to_string());
+        let what = format!("{} {target}", kind(one.kind));
+        let id = one.id.to_string();
         [id, what, state(&one.state).into(), one.by.clone(), time(one.began_at), last]
     };
     let rows = all.iter().rev().map(row);

@@ -115,7 +115,8 @@ impl Progress {
         if self.has_bar() {
             return self.draw(message, amount);
         }
-        let (figures, now) = (self.measure(amount), self.clock.now());
+        let figures = self.measure(amount);
+        let now = self.clock.now();
         if now >= self.last_line + PROGRESS_LINE_INTERVAL {
             self.last_line = now;
             self.log(self.clock.wall(), &format!("{message} ({figures})"));

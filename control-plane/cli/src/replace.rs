@@ -106,11 +106,14 @@ async fn take_over(api: &Connection, id: &CellId, node: NodeId, wait: u64) -> Re
 
 /// Replaces a node without asking for confirmation, and waits up to `wait` seconds.
 pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: u64) -> Result<Output, CliError> {
-    let (clock, mut display) = (Clock::system(), Progress::start());
+    let clock = Clock::system();
+    let mut display = Progress::start();
     let deadline = clock.now() + Duration::from_secs(wait);
     let call = if lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
     let mut cell = api.call(call.of(id, &node)).await?;
-    let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
+    let begun = cell.replacement.clone();
+    let mut told = None;
+    let mut trouble = None;
     while let Some(replacement) = &cell.replacement
         && clock.now() < deadline
     {
@@ -144,7 +147,8 @@ pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: 
         None => format!("Replaced node {id}-{node}{new}.\n"),
         Some(replacement) if wait == 0 => progress(id, replacement),
         Some(replacement) => {
-            let (waited, state) = (duration(Duration::from_secs(wait)), progress(id, replacement));
+            let waited = duration(Duration::from_secs(wait));
+            let state = progress(id, replacement);
             let hint = format!("Keep waiting with `bulkhead node replace {id}-{}`.", replacement.old);
             return Err(CliError::Refused(format!("the replacement is not complete after {waited}. {state}{hint}")));
         }

@@ -130,7 +130,8 @@ async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Outpu
 }
 
 async fn preview(api: &Connection, account: &Who, target: &RewindTarget) -> Result<Preview, CliError> {
-    let (mut preview, mut asked) = (Preview::default(), AskRewindPlan { target: target.clone(), from: None });
+    let mut preview = Preview::default();
+    let mut asked = AskRewindPlan { target: target.clone(), from: None };
     loop {
         let RewindPlan { changes, compared, next } = api.send(rewind::PLAN.of(account), &asked).await?;
         preview.compared += compared;

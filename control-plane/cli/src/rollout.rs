@@ -147,7 +147,8 @@ pub async fn start(
         return Err(CliError::Refused(format!("{dir} not found; run this command on a control plane machine")));
     }
     let path = find(&home, build)?;
-    let (about, program) = (About::of(&path).await?, File::open(&path).map_err(at(&path))?);
+    let about = About::of(&path).await?;
+    let program = File::open(&path).map_err(at(&path))?;
     system::as_owner(&home, || Ok(builds::install(&home, &about.build, program)?))?;
     let is_running = before.builds.len() == 1 && before.builds.contains_key(&about.build);
     api.send(rollouts::START, &StartRollout { about, pace, new_cell }).await?;
@@ -182,7 +183,8 @@ fn find(home: &Home, given: &Path) -> Result<PathBuf, CliError> {
 /// Follows the rollout until it finishes or the wait expires. Retries on errors, because the control plane restarts
 /// too.
 async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> {
-    let (clock, mut told) = (Clock::system(), None::<OperationStep>);
+    let clock = Clock::system();
+    let mut told = None::<OperationStep>;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut progress = Progress::start();
     loop {

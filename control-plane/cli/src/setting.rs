@@ -104,7 +104,8 @@ impl Command {
             }
             Self::Show { setting } => Ok(Output::of(text, &api.call(settings::SHOW.of(&setting)).await?)),
             Self::Set(set) => {
-                let (name, wait) = (set.setting.clone(), set.wait);
+                let name = set.setting.clone();
+                let wait = set.wait;
                 let one = watch(api, api.send(settings::SET.of(&name), &set.wanted()).await?, wait).await?;
                 Ok(Output::of(text, &one))
             }
@@ -139,7 +140,9 @@ async fn watch(api: &Connection, begun: Setting, wait: Wait) -> Result<Setting, 
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let Some(change) = begun.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(begun) };
     let wanted = said_after(begun.said.clone(), &change.target, change.to.as_ref());
-    let (name, mut now, mut told) = (begun.name.clone(), begun, 0);
+    let name = begun.name.clone();
+    let mut now = begun;
+    let mut told = 0;
     loop {
         if now.version != told {
             eprintln!("{name}: {}", now.note);
@@ -198,7 +201,8 @@ fn text(one: &Setting) -> String {
     all.extend(one.said.cells.iter().map(|(cell, held)| ("cell override", format!("{cell}: {}", shown(Some(held))))));
     if let Some(rollout) = &one.rollout {
         let to = shown(rollout.to.as_ref());
-        let (reached, cells) = (rollout.reached.len(), rollout.reached.len() + rollout.left.len());
+        let reached = rollout.reached.len();
+        let cells = rollout.reached.len() + rollout.left.len();
         all.push((
             "changing to",
             format!("{to} (applied to {reached} of {}, started by {})", count(cells, "cell"), rollout.by),

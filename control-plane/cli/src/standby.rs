@@ -151,7 +151,8 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
 }
 
 async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait: Wait) -> Result<Output, CliError> {
-    let (clock, mut refusals) = (Clock::system(), String::new());
+    let clock = Clock::system();
+    let mut refusals = String::new();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     for account in accounts {
         match api.send(standbys::ADD.of(&account), wanted).await {
@@ -161,7 +162,8 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
         }
     }
     let names = api.names(accounts.to_vec()).await;
-    let (mut progress, total) = (Progress::start(), accounts.len() as u64);
+    let mut progress = Progress::start();
+    let total = accounts.len() as u64;
     loop {
         let mut all = api.call(standbys::LIST).await?;
         all.retain(|one| accounts.contains(&one.account_id));

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn each_certificate_that_is_about_to_expire_is_named_with_its_process_and_what_helps() {
-        let (now, day) = (Timestamp(1_772_323_200_000), Duration::from_secs(86_400));
+        let now = Timestamp(1_772_323_200_000);
+        let day = Duration::from_secs(86_400);
         let one = ExpiringTlsCertificate {
             process: "c1-2".into(),
             purpose: TlsPurpose::Process,

@@ -47,7 +47,8 @@ impl S3Options {
         let profile = Profile::load(Overrides { endpoint_url, profile, region, ca_bundle })?;
         let progress = Arc::new(Mutex::new(if activity.is_some() { Progress::start() } else { Progress::plain() }));
         let env = Env::system();
-        let (log, clock) = (progress.clone(), env.clock.clone());
+        let log = progress.clone();
+        let clock = env.clock.clone();
         let monitor = Arc::new(Monitor::new(move |line| {
             log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall(), line)
         }));
@@ -100,7 +101,8 @@ pub fn stream<T: Serialize>(
     text: fn(&T) -> String,
     produce: impl FnOnce(&mut dyn FnMut(T) -> Result<(), Error>) -> Result<(), Error>,
 ) -> Result<Output, Error> {
-    let (mut out, mut separator) = (BufWriter::new(io::stdout()), "");
+    let mut out = BufWriter::new(io::stdout());
+    let mut separator = "";
     out.write_all(if json { b"[" } else { b"" })?;
     let printed = produce(&mut |row| {
         if !json {

@@ -129,7 +129,9 @@ async fn described(api: &Connection, all: &[Listed]) -> String {
 }
 
 fn text(all: &[Listed], names: &Names) -> String {
-    let (mut rules, mut keys, mut errors) = (Vec::new(), Vec::new(), String::new());
+    let mut rules = Vec::new();
+    let mut keys = Vec::new();
+    let mut errors = String::new();
     for Listed { account_id, timers, error } in all {
         let id = || names.of(*account_id);
         rules.extend(

@@ -150,7 +150,8 @@ impl Unsent {
     }
 
     async fn list(&self, api: &Connection) -> Result<Output, CliError> {
-        let (last, kept) = (self.last_failover(api).await, self.kept(api).await);
+        let last = self.last_failover(api).await;
+        let kept = self.kept(api).await;
         // A directory that was recovered from an older snapshot may lack the failover, although versions are kept.
         let has_versions = kept.as_ref().is_ok_and(|(kept, awaited)| !kept.is_empty() || !awaited.is_empty());
         let (mut text, last) = match last {
@@ -189,7 +190,8 @@ impl Unsent {
         let partial = file.with_extension("partial");
         file.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
         let to = OpenOptions::new().write(true).create(true).truncate(true).mode(durable::PRIVATE).open(&partial);
-        let (mut to, mut offset) = (to.map_err(failed)?, 0);
+        let mut to = to.map_err(failed)?;
+        let mut offset = 0;
         let written = async {
             while offset < version.size {
                 let wanted = ReadKept { id: version.id.clone(), offset, allow_sse_s3: self.allow_sse_s3 };
@@ -235,7 +237,8 @@ fn report(verb: &str, report: &Report) -> Output {
         let KeptVersion { bucket, key, version, .. } = &one.version;
         Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
     };
-    let (rows, mut text): (Vec<_>, _) = (versions.iter().filter_map(row).collect(), String::new());
+    let rows: Vec<_> = versions.iter().filter_map(row).collect();
+    let mut text = String::new();
     if !rows.is_empty() {
         text = table(["bucket", "key", "version", "result"], rows, "");
     }
@@ -261,8 +264,8 @@ fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
         return "No unsent versions are available.\n".into();
     }
     let row = |one: &KeptVersion| {
-        let (key, until) =
-            (one.key.escape_debug().to_string(), one.kept_until.map_or_else(|| "legal hold".into(), time));
+        let key = one.key.escape_debug().to_string();
+        let until = one.kept_until.map_or_else(|| "legal hold".into(), time);
         [time(one.written), one.bucket.clone(), key, one.version.clone(), bytes(one.size), until]
     };
     format!(
@@ -342,9 +345,14 @@ mod tests {
     #[test]
     fn a_key_cannot_choose_the_directory_of_its_file_or_the_file_of_another_key() {
         let name = |key: &str| {
-            let (id, key, text) = (format!("b/{key}/1"), key.to_owned(), String::new);
-            let (written, kept_until) = (Timestamp(0), None);
-            let (bucket, version, etag) = (text(), text(), text());
+            let id = format!("b/{key}/1");
+            let key = key.to_owned();
+            let text = String::new;
+            let written = Timestamp(0);
+            let kept_until = None;
+            let bucket = text();
+            let version = text();
+            let etag = text();
             file_name(&KeptVersion { id, bucket, key, version, size: 0, etag, written, kept_until, is_locked: false })
         };
         for key in ["..", "../../x", "/etc/x", "a\0\n", &"é".repeat(512)] {

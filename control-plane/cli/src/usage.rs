@@ -169,7 +169,8 @@ async fn of_cell(
     cell: &CellId,
     query: &[(&str, Option<String>)],
 ) -> Result<Vec<UsageReport>, CliError> {
-    let (mut pages, mut after) = (Vec::new(), None);
+    let mut pages = Vec::new();
+    let mut after = None;
     loop {
         let page = api.call(monitoring::CELL_USAGE.of(cell).with_all(query).with("after", after)).await?;
         let Some(last) = page.accounts.last() else { return Ok(pages) };
@@ -259,7 +260,8 @@ fn csv(rows: &[Row<'_>]) -> String {
     let mut text = CSV_HEADER.to_owned();
     for Row { account, bucket, used } in rows {
         let UsedPeriod { from, to, byte_hours, bytes, objects, versions, uploads, traffic: t } = used;
-        let (id, account_name) = (account.account_id, csv_text(&account.display_name));
+        let id = account.account_id;
+        let account_name = csv_text(&account.display_name);
         let name = csv_text(&bucket.map_or_else(|| format!("{id} {}", account.display_name), str::to_owned));
         let numbers = [
             *byte_hours,

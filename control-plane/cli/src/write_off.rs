@@ -88,7 +88,8 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     let more = accounts.saturating_sub(largest.len() as u64);
     let more = if more > 0 { format!("and {}\n", count(more, "more account")) } else { String::new() };
     let accounts_text = table(["account", "name", "email", "buckets"], largest.iter().map(row), "It has no accounts.");
-    let (accounts, buckets) = (count(accounts, "account"), count(buckets, "bucket"));
+    let accounts = count(accounts, "account");
+    let buckets = count(buckets, "bucket");
     format!(
         "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
          The accounts' access keys and email addresses will be freed, and so will the bucket names of those without a \
@@ -105,7 +106,8 @@ mod tests {
     #[test]
     fn what_is_lost_is_named_before_it_is_given_up() {
         let account_id = AccountId::new(AccountId::FIRST).expect("in range");
-        let (display_name, email) = ("team-a".into(), "team-a@example.org".into());
+        let display_name = "team-a".into();
+        let email = "team-a@example.org".into();
         let at_stake = AtStake {
             cell: "c3".parse().expect("a label"),
             not_lost: None,

@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn each_death_in_a_row_waits_longer_and_a_long_life_forgives() {
-        let (mut restarts, mut now) = (Restarts::default(), Clock::system().now());
+        let mut restarts = Restarts::default();
+        let mut now = Clock::system().now();
         for expected in [1, 2, 4, 8, 16, 30, 30] {
             assert!(!restarts.may_start("c1-1", now));
             now += Duration::from_secs(expected) - Duration::from_millis(1);

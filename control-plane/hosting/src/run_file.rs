@@ -142,7 +142,8 @@ impl RunFile {
         let instance = self.instance.clone()?;
         let program = PathBuf::from(format!("/proc/{}/exe", instance.pid));
         // The directory of an installed build has its version too. The program's file has only the id.
-        let (path, found) = (fs::read_link(&program).ok()?, build::of(&program).ok()?);
+        let path = fs::read_link(&program).ok()?;
+        let found = build::of(&program).ok()?;
         let installed = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         let installed = installed.filter(|name| builds::id(name).is_some() && builds::id(name) == builds::id(&found));
         let build = installed.map_or_else(|| found.clone(), str::to_owned);
@@ -234,8 +235,8 @@ mod tests {
 
     #[test]
     fn a_process_that_cannot_be_looked_up_counts_as_running() {
-        let (proc, instance) =
-            (tempfile::tempdir().expect("a directory"), Instance::of(std::process::id()).expect("runs"));
+        let proc = tempfile::tempdir().expect("a directory");
+        let instance = Instance::of(std::process::id()).expect("runs");
         assert!(!instance.may_run(proc.path()));
         fs::create_dir_all(proc.path().join(format!("{}/stat", instance.pid))).expect("writable");
         assert!(instance.may_run(proc.path()));

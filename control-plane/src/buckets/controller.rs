@@ -42,7 +42,8 @@ impl PerCell for SettleClaims {
     fn round(&mut self) -> Result<Round, DirectoryError> {
         let now = self.cx.env.clock.wall();
         let before = if std::mem::take(&mut self.is_first) { now } else { now.minus(CLAIM_PENDING) };
-        let (things, view) = (self.cx.directory.local_unsettled()?, self.cx.directory.local_view());
+        let things = self.cx.directory.local_unsettled()?;
+        let view = self.cx.directory.local_view();
         let mut due = BTreeMap::<_, Vec<_>>::new();
         for thing in things {
             if let Unsettled::Bucket(name) = thing

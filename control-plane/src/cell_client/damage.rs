@@ -15,7 +15,8 @@ impl Cells {
     /// # Errors
     /// When the directory cannot be read. A node that does not answer reports nothing.
     pub async fn lost_chunks(&self, id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
-        let (mut all, mut is_unrecoverable) = (BTreeMap::new(), BTreeMap::new());
+        let mut all = BTreeMap::new();
+        let mut is_unrecoverable = BTreeMap::new();
         let answers = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, LOST_CHUNKS_PATH).await?;
         for chunk in answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten() {
             *is_unrecoverable.entry(chunk.id).or_insert(true) &= chunk.object.is_unrecoverable;

@@ -73,10 +73,12 @@ pub fn compare(mut answers: Vec<Answer>) -> Vec<CellNodeStorage> {
 }
 
 fn mark_slow(disks: Vec<&mut NodeDisk>) {
-    let (syncs, reads) = (median(&disks, |disk| disk.sync), median(&disks, |disk| disk.read));
+    let syncs = median(&disks, |disk| disk.sync);
+    let reads = median(&disks, |disk| disk.read);
     for disk in disks {
         if let Some(why) = slow("fsync", disk.sync, syncs).or_else(|| slow("read", disk.read, reads)) {
-            (disk.state, disk.why) = (NodeDiskState::Slow, Some(why));
+            disk.state = NodeDiskState::Slow;
+            disk.why = Some(why);
         }
     }
 }
@@ -93,7 +95,8 @@ fn enough(latency: &DiskLatency) -> bool {
 }
 
 fn slow(what: &str, own: DiskLatency, median: Option<u64>) -> Option<String> {
-    let (median, own) = (median?, Some(own).filter(enough)?.p99_microseconds);
+    let median = median?;
+    let own = Some(own).filter(enough)?.p99_microseconds;
     let bound = median.saturating_mul(SLOW_DISK_RATIO).max(SLOW_DISK_FLOOR_MICROSECONDS);
     (own > bound).then(|| format!("{what}: p99 {} ms, cell's median {} ms", own / 1_000, median / 1_000))
 }

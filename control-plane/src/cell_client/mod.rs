@@ -223,7 +223,8 @@ impl Cells {
         list: &str,
         name: fn(&T) -> String,
     ) -> Result<Vec<T>, CellError> {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         loop {
             let path = format!("/admin/v1/holdings/{list}{after}");
             let page: Vec<T> = self.on_any_node(cell, Method::GET, &path, None::<&()>).await?;
@@ -318,12 +319,14 @@ impl Cells {
     /// # Errors
     /// The error of one of the nodes.
     pub async fn serves(&self, cell: &CellId) -> Result<(), CellError> {
-        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let client = self.client(cell).await?;
+        let nodes = self.nodes(cell)?;
         if nodes.is_empty() {
             return Err(CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() });
         }
         let ask = |node: CellNode| {
-            let (client, cell) = (client.clone(), cell.clone());
+            let client = client.clone();
+            let cell = cell.clone();
             let read = async move {
                 let path = format!("/admin/v1/accounts/{}", AccountId::FIRST);
                 let read = client.json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_DEADLINE);
@@ -387,11 +390,13 @@ impl Cells {
 
     /// Searches the journals of all nodes of a cell. A node that does not answer is a gap.
     pub async fn changes(&self, cell: &CellId, wanted: &FindChanges) -> Result<FoundChanges, CellError> {
-        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let client = self.client(cell).await?;
+        let nodes = self.nodes(cell)?;
         let asked = nodes
             .iter()
             .map(|node| client.json(Method::POST, node.admin, "/admin/v1/changes", Some(wanted), CELL_CALL_DEADLINE));
-        let (answers, mut all) = (futures::future::join_all(asked).await, FoundChanges::default());
+        let answers = futures::future::join_all(asked).await;
+        let mut all = FoundChanges::default();
         for (node, answer) in nodes.iter().zip(answers) {
             match answer {
                 Ok(found) => all.merge(found),
@@ -492,9 +497,12 @@ impl Cells {
         Q: Serialize + Clone + Send + Sync,
         A: DeserializeOwned + Send,
     {
-        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let client = self.client(cell).await?;
+        let nodes = self.nodes(cell)?;
         let ask = |node: CellNode| {
-            let (client, method, body) = (client.clone(), method.clone(), body.clone());
+            let client = client.clone();
+            let method = method.clone();
+            let body = body.clone();
             async move { client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
         };
         first_success(cell, nodes.into_iter().map(ask).collect()).await
@@ -512,7 +520,8 @@ impl Cells {
         Q: Serialize + ?Sized,
         A: DeserializeOwned,
     {
-        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let client = self.client(cell).await?;
+        let nodes = self.nodes(cell)?;
         let deadline = self.env.clock.now() + REQUEST_DEADLINE;
         let mut last = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
         let mut maybe_executed = false;
@@ -576,7 +585,8 @@ fn answered_first(mut nodes: Vec<CellNode>, answered: Option<SocketAddr>) -> Vec
 
 /// Classifies a failed call. After a `5xx` the call may have been executed; any other status is the cell's decision.
 fn cell_error(cell: &CellId, error: ClientError) -> CellError {
-    let (cell, why) = (cell.clone(), error.to_string());
+    let cell = cell.clone();
+    let why = error.to_string();
     match error {
         ClientError::Unusable(_) | ClientError::Unreachable(_) => CellError::Unreachable { cell, why },
         ClientError::Untrusted(why) => CellError::Untrusted { cell, why },

@@ -27,7 +27,8 @@ impl Cells {
     /// Counts and digest of what the cell holds, which take seconds in a large cell. Asks all nodes at once, and waits up to `patience` for those
     /// that keep responding to other calls, so that a cell that is down is known soon.
     pub async fn holdings(&self, cell: &CellId, patience: Duration) -> Result<HoldingsSum, CellError> {
-        let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
+        let client = self.client(cell).await?;
+        let nodes = self.nodes(cell)?;
         let answers = nodes.into_iter().map(|node| holdings_at(client.clone(), node.admin, patience).boxed()).collect();
         first_success(cell, answers).await
     }

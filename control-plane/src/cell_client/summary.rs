@@ -101,7 +101,10 @@ impl From<NodeSummary> for NodeAnswer {
             requests,
             pending,
         } = summary;
-        let (load, storage, jobs, endpoint) = (Some(load), Some(storage), Some(jobs), Ok(Some(endpoint)));
+        let load = Some(load);
+        let storage = Some(storage);
+        let jobs = Some(jobs);
+        let endpoint = Ok(Some(endpoint));
         Self {
             node: status.node,
             status: Ok(status),
@@ -128,7 +131,8 @@ impl Cells {
         turn: usize,
         last: Option<&CellReport>,
     ) -> CellReport {
-        let (asked, asked_at) = (self.env.clock.now(), self.env.clock.wall());
+        let asked = self.env.clock.now();
+        let asked_at = self.env.clock.wall();
         let (silent, others): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|node| last.is_some_and(|last| last.is_silent(node.node)));
         let retried = join_all(silent.into_iter().map(|node| self.ask_node(cell, node, true).boxed()));
@@ -146,7 +150,8 @@ impl Cells {
             // The node is down or runs an older build. The direct calls show which.
             Ok(Err(_)) | Err(_) => Vec::new(),
         };
-        let (mut answers, mut direct) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut direct = Vec::new();
         for node in nodes {
             match known.iter().position(|one| one.status.node == node.node && one.status.cell == *cell) {
                 Some(at) => answers.push(known.swap_remove(at).into()),
@@ -164,7 +169,8 @@ impl Cells {
         if permit.is_none() {
             let status = self.status(cell, node.admin).await;
             if status.is_err() {
-                let (node, endpoint) = (node.node, Ok(None));
+                let node = node.node;
+                let endpoint = Ok(None);
                 return NodeAnswer {
                     node,
                     status,
@@ -191,7 +197,8 @@ impl Cells {
         .await;
         drop(permit);
         let storage = storage.ok().map(|storage| NodeStorage { extents: Vec::new(), ..storage });
-        let (load, jobs) = (load.ok(), jobs.ok());
+        let load = load.ok();
+        let jobs = jobs.ok();
         NodeAnswer {
             node: node.node,
             status,

@@ -7,7 +7,8 @@ use bulkhead_model::NodeId;
 fn the_node_that_answered_last_is_asked_first() {
     let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
     let node = |number: u16| {
-        let (az, admin) = ("az-a".parse().expect("a label"), at(number));
+        let az = "az-a".parse().expect("a label");
+        let admin = at(number);
         CellNode { node: NodeId(u64::from(number)), az, s3: at(9), admin, peer: at(9) }
     };
     let order = |answered| {

@@ -165,8 +165,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_cached_key_survives_an_outage_but_not_its_cell() {
-        let (world, cell): (_, CellId) = (World::start().await, "c1".parse().expect("a label"));
-        let (cells, account) = (&world.cx.cells, AccountId::PROBE);
+        let world = World::start().await;
+        let cell: CellId = "c1".parse().expect("a label");
+        let cells = &world.cx.cells;
+        let account = AccountId::PROBE;
         let access =
             Access { cell: cell.clone(), account, grant: Grant::SendReplicas { job: 0 }, peer: Some(cell.clone()) };
         let verifier = TicketKey::new(&cell, &Token::new(ADMIN).expect("long enough"));

@@ -84,8 +84,10 @@ pub(crate) fn why_idle(cx: &Context, runs_on_hold: bool) -> Option<&'static str>
 
 /// Runs a step while this node leads, and checks that before every poll. `None` when leadership was lost.
 async fn while_leading<T>(cx: &Context, step: impl Future<Output = T>) -> Option<T> {
-    let (replica, clock) = (cx.directory.replica(), &cx.env.clock);
-    let (mut step, mut look) = (pin!(step), pin!(clock.pause(LEAD_LOOK)));
+    let replica = cx.directory.replica();
+    let clock = &cx.env.clock;
+    let mut step = pin!(step);
+    let mut look = pin!(clock.pause(LEAD_LOOK));
     poll_fn(|context| {
         while look.as_mut().poll(context).is_ready() {
             look.set(clock.pause(LEAD_LOOK));

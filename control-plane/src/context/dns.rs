@@ -111,7 +111,8 @@ impl DnsConfig {
     }
 
     fn validate_routers(&self) -> Result<(), String> {
-        let (routers, hand) = (self.routers.len(), self.hand);
+        let routers = self.routers.len();
+        let hand = self.hand;
         if !(1..=routers).contains(&hand) {
             return Err(format!("dns.hand is {hand}, but must be from 1 to {routers}, the number of dns.routers"));
         }

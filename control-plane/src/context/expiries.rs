@@ -156,7 +156,8 @@ mod tests {
         let (expiries, _) = expiries();
         expiries.take(report(node(1), 90));
         expiries.take(report(node(2), 12));
-        let (all, reports) = ([node(1), node(2), node(3)], expiries.reports.lock());
+        let all = [node(1), node(2), node(3)];
+        let reports = expiries.reports.lock();
         let status = summary(&reports, &all.iter().collect(), NOW).expect("certificates are used");
         assert_eq!((status.processes, status.first_expires_at), (2, Some(NOW.plus(DAY * 12))));
         assert_eq!(status.unknown, ["c1-3"]);

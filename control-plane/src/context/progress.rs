@@ -14,7 +14,8 @@ pub struct RunningBackups(Arc<Mutex<BTreeMap<AccountId, Weak<Mutex<BackupProgres
 impl RunningBackups {
     /// Registers a backup until the returned value is dropped.
     pub fn start(&self, account: AccountId) -> Arc<Mutex<BackupProgress>> {
-        let (progress, mut all) = (Arc::default(), self.0.lock());
+        let progress = Arc::default();
+        let mut all = self.0.lock();
         all.retain(|_, one| one.strong_count() > 0);
         all.insert(account, Arc::downgrade(&progress));
         progress

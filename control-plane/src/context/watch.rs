@@ -159,7 +159,8 @@ impl Watch {
     pub fn figures(&self, id: &CellId, cell: &Cell) -> Figures {
         let seen = self.seen.lock();
         let Some(Observed { figures, reserved_unused, .. }) = seen.get(id) else { return Figures::default() };
-        let (unused, reserved) = (reserved_unused.unwrap_or_default(), &cell.reserved);
+        let unused = reserved_unused.unwrap_or_default();
+        let reserved = &cell.reserved;
         // A cell of an older build takes quotas for reserved, so it may report more than all reservations.
         let used = |reserved: u64, held: u64, unused: u64| reserved.max(held.saturating_add(unused.min(reserved)));
         Figures {
@@ -227,7 +228,8 @@ impl Watch {
     }
 
     fn note_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)], asked_at: Instant) {
-        let (mut outages, mut served) = (self.outages.lock(), self.served.lock());
+        let mut outages = self.outages.lock();
+        let mut served = self.served.lock();
         // A slow observation must not overwrite a later one.
         if served.get(id).is_some_and(|at| *at > asked_at) {
             return;
@@ -243,7 +245,8 @@ impl Watch {
         if since.is_none() {
             tracing::warn!(cell = %id, why, "the cell is not serving requests");
         }
-        let (since, silent) = (since.unwrap_or_else(|| self.clock.now()), outage::silent(nodes).next());
+        let since = since.unwrap_or_else(|| self.clock.now());
+        let silent = outage::silent(nodes).next();
         outages.insert(id.clone(), Outage { since, why, silent, lasting: false });
     }
 
@@ -300,7 +303,8 @@ impl Watch {
         let builds: Vec<NodesSeen> =
             statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
         let ready = statuses.iter().filter(|status| status.ready).count() as u64;
-        let (build, whole) = (one_build(&builds), statuses.len() == asked.len());
+        let build = one_build(&builds);
+        let whole = statuses.len() == asked.len();
         let again = before.is_some_and(|before| before.again || now >= before.at + again_after);
         let reserved_unused = usage.reserved_unused;
         let seen = Observed {
@@ -345,7 +349,8 @@ fn average(before: &Observed, counted: &HashMap<NodeId, Counted>, now: Instant) 
     let latest = rate(before, counted, now);
     let earlier = before.average.unwrap_or(Average { rate: latest, over: Duration::ZERO });
     let over = (earlier.over + passed).min(RATE_WINDOW);
-    let (whole, passed) = (over.as_millis(), passed.min(over).as_millis());
+    let whole = over.as_millis();
+    let passed = passed.min(over).as_millis();
     let sum = u128::from(earlier.rate) * (whole - passed) + u128::from(latest) * passed;
     Some(Average { rate: u64::try_from(sum / whole).unwrap_or(u64::MAX), over })
 }
@@ -353,7 +358,8 @@ fn average(before: &Observed, counted: &HashMap<NodeId, Counted>, now: Instant) 
 /// Sum of the nodes' increases. A restarted node counts from 0. A node without an earlier observation is left out: its counter covers its whole life.
 fn since(before: &HashMap<NodeId, Counted>, now: &HashMap<NodeId, Counted>, count: fn(&Counted) -> u64) -> u64 {
     let more = now.iter().filter_map(|(node, now)| {
-        let (earlier, now) = (count(before.get(node)?), count(now));
+        let earlier = count(before.get(node)?);
+        let now = count(now);
         Some(if earlier <= now { now - earlier } else { now })
     });
     more.sum()
@@ -372,8 +378,11 @@ mod tests {
     use crate::limits::USAGE_INTERVAL;
 
     fn observed(at: Instant, average: Option<Average>) -> Observed {
-        let (figures, build, counted) = (Figures::default(), Ok(String::new()), admitted(100, 1_000));
-        let (whole, again) = (true, true);
+        let figures = Figures::default();
+        let build = Ok(String::new());
+        let counted = admitted(100, 1_000);
+        let whole = true;
+        let again = true;
         Observed {
             at,
             figures,
@@ -396,7 +405,8 @@ mod tests {
 
     #[test]
     fn a_slow_observation_does_not_bring_back_an_outage() {
-        let (watch, cell) = (Watch::new(Clock::system()), "c1".parse().expect("a label"));
+        let watch = Watch::new(Clock::system());
+        let cell = "c1".parse().expect("a label");
         for (second, report, is_down) in
             [(1, NodeReport::Serves, false), (0, NodeReport::Nothing, false), (2, NodeReport::Nothing, true)]
         {
@@ -424,7 +434,8 @@ mod tests {
     #[test]
     fn a_cell_that_is_busy_for_a_moment_is_asked_little_and_one_that_stays_so_is_asked_much() {
         let now = Clock::system().now();
-        let (busy, later) = (admitted(1_100, 2_000), now + USAGE_INTERVAL);
+        let busy = admitted(1_100, 2_000);
+        let later = now + USAGE_INTERVAL;
         let seen = |before, counted| average(&observed(now, before), counted, later).expect("a rate");
         let quiet = Average { rate: 0, over: RATE_WINDOW };
         let moment = seen(Some(quiet), &busy).rate;
@@ -443,7 +454,9 @@ mod tests {
     #[test]
     fn what_is_seen_first_counts_for_as_long_as_it_was_seen() {
         let now = Clock::system().now();
-        let (busy, idle, later) = (admitted(1_100, 2_000), admitted(100, 1_000), now + USAGE_INTERVAL);
+        let busy = admitted(1_100, 2_000);
+        let idle = admitted(100, 1_000);
+        let later = now + USAGE_INTERVAL;
         let first = average(&observed(now, None), &busy, later);
         assert_eq!(first, Some(Average { rate: 2_000_000 / USAGE_INTERVAL.as_secs(), over: USAGE_INTERVAL }));
         let next = average(&observed(now, first), &idle, later);

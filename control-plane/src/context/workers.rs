@@ -154,7 +154,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_runs_once_at_a_time_and_a_failure_is_reported_for_a_while() {
-        let (mut workers, clock, wake) = (Workers::default(), Clock::system(), Notify::new());
+        let mut workers = Workers::default();
+        let clock = Clock::system();
+        let wake = Notify::new();
         workers.start(1, |_| pending::<Result<(), &str>>());
         workers.start(1, |_| ready(Err("started twice")));
         workers.start(2, |_| ready(Err("no answer")));

@@ -56,9 +56,11 @@ pub struct ChangeSet<'a> {
 impl<'a> ChangeSet<'a> {
     /// Starts a command. Its time is never earlier than that of a previous command.
     pub fn new(view: &'a dyn Reader, format: u8, envelope: &Envelope<impl CommandSet>) -> Result<Self, StoreError> {
-        let (mut meta, counters) = (read::meta(view)?, read::counters(view)?);
+        let mut meta = read::meta(view)?;
+        let counters = read::counters(view)?;
         meta.time = meta.time.max(envelope.time);
-        let (who, what) = (envelope.who.clone(), envelope.command.name());
+        let who = envelope.who.clone();
+        let what = envelope.command.name();
         Ok(Self { view, meta, format, is_import: false, counters, counted: counters, who, what, mutations: Vec::new() })
     }
 
@@ -182,7 +184,8 @@ impl<'a> ChangeSet<'a> {
 
     /// Stores a move without an audit entry.
     pub fn note_move(&mut self, id: AccountId, record: &MoveRecord) {
-        let (running, ended) = (keys::running_move(id), keys::ended_move(id));
+        let running = keys::running_move(id);
+        let ended = keys::ended_move(id);
         let (key, other) = if record.state.has_ended() { (ended, running) } else { (running, ended) };
         self.delete(keys::META, other);
         self.put(keys::META, key, record);
@@ -353,7 +356,8 @@ impl<'a> ChangeSet<'a> {
         state: OperationState,
     ) -> Result<u64, StoreError> {
         self.counters.last_operation += 1;
-        let (number, at) = (self.counters.last_operation, self.time());
+        let number = self.counters.last_operation;
+        let at = self.time();
         let steps = vec![OperationStep { at, what: step.into() }];
         let record = OperationRecord { kind, target, state, steps, began: at, by: self.who() };
         self.put(keys::OPERATIONS, keys::number(number), &record);
@@ -445,7 +449,8 @@ impl<'a> ChangeSet<'a> {
     fn add_audit(&mut self, target: String, before: Option<String>, after: Option<String>) {
         let Some(who) = self.who.clone() else { return };
         self.counters.last_audit += 1;
-        let (number, at) = (self.counters.last_audit, self.time());
+        let number = self.counters.last_audit;
+        let at = self.time();
         let record = AuditRecord { at, who, what: self.what.clone(), target, before, after };
         self.put(keys::AUDIT, keys::number(number), &record);
         if let Some(expired) = number.checked_sub(AUDIT_KEPT).filter(|&expired| expired > 0) {
@@ -455,7 +460,8 @@ impl<'a> ChangeSet<'a> {
 
     /// All mutations, the counters included.
     pub fn into_mutations(mut self) -> Vec<Mutation> {
-        let (meta, counters) = (self.meta, self.counters);
+        let meta = self.meta;
+        let counters = self.counters;
         self.put(keys::META, keys::META_KEY.into(), &meta);
         if counters != self.counted {
             self.put(keys::META, keys::COUNTERS_KEY.into(), &counters);

@@ -53,7 +53,8 @@ impl Directory {
             |value| Ok(Some(format::decode(value)?)),
         );
         let unsettled = Cached::new(Tracker::new(keys::UNSETTLED, ""), read::unsettled_key, |_| Ok(Some(())));
-        let (cells, unsettled) = (Arc::new(Mutex::new(cells)), Arc::new(Mutex::new(unsettled)));
+        let cells = Arc::new(Mutex::new(cells));
+        let unsettled = Arc::new(Mutex::new(unsettled));
         Self { replica, env, changed: Arc::default(), listeners, cells, unsettled }
     }
 

@@ -62,8 +62,10 @@ impl Dispatcher {
 
     /// Describes a job that handles the data of `account`. Workers in the region of the last access are preferred.
     pub fn job<T: Task>(&self, account: AccountId, accesses: Vec<Access>, task: T) -> Job<T> {
-        let ((progress, reports), task) = (watch::channel(String::new()), execute::encode(&task));
-        let (dispatcher, kind) = (self.clone(), Kind::of::<T>());
+        let (progress, reports) = watch::channel(String::new());
+        let task = execute::encode(&task);
+        let dispatcher = self.clone();
+        let kind = Kind::of::<T>();
         let supervisor =
             Arc::new(Supervisor { dispatcher, account, accesses, kind, task, is_built_in_only: false, progress });
         Job { supervisor, running: Mutex::new(None), reports, task: PhantomData }

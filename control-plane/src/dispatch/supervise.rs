@@ -84,7 +84,8 @@ impl Supervisor {
     }
 
     fn route(&self) -> Result<Route, Failure> {
-        let (view, mut cells) = (self.dispatcher.directory.local_view(), Vec::new());
+        let view = self.dispatcher.directory.local_view();
+        let mut cells = Vec::new();
         for Access { cell: id, grant, .. } in &self.accesses {
             let returned = self
                 .dispatcher
@@ -118,7 +119,8 @@ impl Supervisor {
         if self.is_built_in_only {
             return Ok(None);
         }
-        let (expires, mut cells) = (self.dispatcher.env.clock.wall().plus(TICKET_LIFETIME), Vec::new());
+        let expires = self.dispatcher.env.clock.wall().plus(TICKET_LIFETIME);
+        let mut cells = Vec::new();
         for (access, (_, nodes)) in self.accesses.iter().zip(&route.cells) {
             let client = &self.dispatcher.cells;
             let ticket = match self.expelled_source() {
@@ -134,7 +136,8 @@ impl Supervisor {
     }
 
     fn place(&self, route: &Route, watches: &Watches, declined: &Declined) -> Result<Place, CodedFailure> {
-        let (Dispatcher { site, directory, .. }, state) = (&self.dispatcher, watches.workers.borrow());
+        let Dispatcher { site, directory, .. } = &self.dispatcher;
+        let state = watches.workers.borrow();
         if let Some(worker) = site.choose(route, &state, declined) {
             return Ok(Place::Worker(worker));
         }
@@ -193,12 +196,14 @@ impl Supervisor {
 
     async fn attempt(&self, (route, place): (&Route, &Place), cells: Vec<JobCell>) -> Result<String, TaskError> {
         let Dispatcher { env, window, bytes_per_second, .. } = &self.dispatcher;
-        let ((sender, states), task) = (watch::channel(None), self.task.clone());
+        let (sender, states) = watch::channel(None);
+        let task = self.task.clone();
         match place {
             Place::Pending => std::future::pending().await,
             Place::Worker(worker) => {
                 self.count("process");
-                let (job, kind) = (env.rng.u64(), self.kind.name.to_owned());
+                let job = env.rng.u64();
+                let kind = self.kind.name.to_owned();
                 let _assignment = worker.assign(job, sender);
                 let sent = Some(env.clock.wall());
                 worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent });

@@ -81,7 +81,8 @@ impl Fleet {
     }
 
     async fn add_worker(&self, number: u64, region: &str, kinds: &'static [Kind]) {
-        let (env, name) = (Env::for_tests(number + 1), format!("w{number}"));
+        let env = Env::for_tests(number + 1);
+        let name = format!("w{number}");
         env.clock.set_wall(Timestamp(number));
         let config = Config {
             name: name.clone(),
@@ -163,7 +164,8 @@ async fn only_the_workers_token_obtains_jobs_and_it_opens_nothing_else() {
             client.json(http::Method::POST, fleet.api, path, Some(&poll(1, None)), PATIENCE).await;
         answer.err().map(|error| error.status().expect("an answer").as_u16())
     };
-    let (polls, reports) = (endpoints::POLL.of(&"w1").path, endpoints::REPORT.of(&"w1").path);
+    let polls = endpoints::POLL.of(&"w1").path;
+    let reports = endpoints::REPORT.of(&"w1").path;
     for (token, path) in [(MACHINE, &*polls), (ADMIN, &polls), (MACHINE, &reports), (TOKEN, "/v1/accounts")] {
         assert_eq!(refusal(token, path).await, Some(401), "{path}");
     }
@@ -175,10 +177,12 @@ async fn only_the_workers_token_obtains_jobs_and_it_opens_nothing_else() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_worker_replaces_its_predecessor_and_a_silent_one_is_disconnected() {
     let env = Env::for_tests(1);
-    let (connections, began) = (Connections::new(env.clone()), env.clock.now());
+    let connections = Connections::new(env.clone());
+    let began = env.clock.now();
     let accept =
         |instance, connection| connections.accept("w1", poll(instance, connection)).map(|worker| worker.id).ok();
-    let (first, second) = (accept(1, None), accept(2, None));
+    let first = accept(1, None);
+    let second = accept(2, None);
     assert!(second.is_some() && second != first);
     assert_eq!((accept(1, first), accept(2, second)), (None, second));
     assert!(!connections.sweep(began) && connections.get("w1").is_some());

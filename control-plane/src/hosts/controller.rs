@@ -49,7 +49,8 @@ impl Job for KeepHosts {
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let (cx, hosts) = (&self.cx, &*self.hosts);
+        let cx = &self.cx;
+        let hosts = &*self.hosts;
         // The index must include every committed change.
         drop(cx.directory.view().await?);
         let index = hosts.index()?;
@@ -75,7 +76,8 @@ impl Controller for KeepHosts {
 /// Removes the workers of removed hosts once they are down. A connected worker would be recorded again.
 async fn forget_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
     let view = cx.directory.local_view();
-    let (workers, removed) = (read::workers::all(&view)?, read::hosts::all_removed(&view)?);
+    let workers = read::workers::all(&view)?;
+    let removed = read::hosts::all_removed(&view)?;
     drop(view);
     for (name, worker) in workers {
         let was_removed =
@@ -91,13 +93,15 @@ async fn forget_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionErro
 async fn pass(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
     let view = directory.view().await?;
-    let (all, cells) = (hosts.seen(&view)?, read::cells(&view)?);
+    let all = hosts.seen(&view)?;
+    let cells = read::cells(&view)?;
     let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
     hosts.forget_removed(&all).await?;
     let fleet = Fleet::new(&all, &cells, directory.replica().status().members.len());
     // One a pass: the next decision must see it.
-    let (mut turn, mut needed) = (None, Vec::new());
+    let mut turn = None;
+    let mut needed = Vec::new();
     for host in &all {
         let Next::Turn(to) = fleet.next(host) else { continue };
         let stops = to.is_out() && !host.record.turn.is_out();
@@ -164,7 +168,8 @@ async fn cell_needing_data(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) 
 /// New hosts learn the directory first. The voters change only to three, because two could not lose one.
 async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipError> {
     let wanted: Vec<(&Seen, NodeId)> = all.iter().filter_map(|host| Some((host, host.record.control_plane?))).collect();
-    let (group, ids) = (replica.status(), wanted.iter().map(|(_, node)| *node).collect::<Vec<_>>());
+    let group = replica.status();
+    let ids = wanted.iter().map(|(_, node)| *node).collect::<Vec<_>>();
     let is_in = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
     let is_complete = wanted.len() == CONTROL_PLANE_NODES;
     let staying: Vec<NodeId> = ids.iter().copied().filter(|node| is_in(&group.members, *node)).collect();
@@ -199,7 +204,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_serving_host_is_needed_by_a_coded_cell_without_shards_in_other_azs() {
-        let (world, mut host) = (World::start().await, serving().0.remove(0));
+        let world = World::start().await;
+        let mut host = serving().0.remove(0);
         let id: CellId = "c1".parse().expect("a label");
         let mut cells = [(id.clone(), world.record("c1"))];
         let coded = built_in("dev-coded").expect("built in");

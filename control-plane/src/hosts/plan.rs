@@ -14,10 +14,12 @@ use std::collections::BTreeSet;
 
 /// All hosts as operators see them.
 pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
-    let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
+    let all = hosts.seen(view)?;
+    let cells = read::cells(view)?;
     let fleet = Fleet::new(&all, &cells, cx.directory.replica().status().members.len());
     let shown = all.iter().map(|host| {
-        let (record, report) = (host.record.clone(), host.report.clone());
+        let record = host.record.clone();
+        let report = host.report.clone();
         let waits = match fleet.next(host) {
             Next::Waits(what) => Some(format!("waiting for {what}")),
             Next::Turn(_) => {

@@ -105,7 +105,8 @@ impl Gatekeeper {
     fn host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
         let token = bearer(headers)?;
         let named = token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, digest(token.as_bytes()))));
-        let ((name, digest), view) = (named.ok_or_else(Failure::unauthorized)?, self.directory.local_view());
+        let (name, digest) = named.ok_or_else(Failure::unauthorized)?;
+        let view = self.directory.local_view();
         let name = match read::hosts::host(&view, &name)? {
             Some(_) if read::is_revoked(&view, &digest)? => REMOVED_HOST.into(),
             Some(host) if auth::equal(host.token_digest.as_bytes(), digest.as_bytes()) => format!("{HOST}{name}"),

@@ -117,7 +117,8 @@ fn encoded(value: &dyn Display) -> String {
 }
 
 const fn parameters(path: &str) -> usize {
-    let (mut rest, mut count) = (path.as_bytes(), 0);
+    let mut rest = path.as_bytes();
+    let mut count = 0;
     while let [first, others @ ..] = rest {
         count += (*first == b'{') as usize;
         rest = others;

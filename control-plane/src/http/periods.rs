@@ -73,7 +73,8 @@ pub fn bounds(
     let now = now.ok_or("the system clock is out of range")?;
     let month = now.date().replace_day(1).unwrap_or(now.date()).midnight().assume_utc();
     let running = now.replace_time(Time::from_hms(now.hour(), 0, 0).unwrap_or(Time::MIDNIGHT)) + Duration::HOUR;
-    let (from, to) = (from.unwrap_or(month), to.unwrap_or(running));
+    let from = from.unwrap_or(month);
+    let to = to.unwrap_or(running);
     if from >= to {
         return Err(format!("invalid time range {from} to {to}: the end must be later than the start"));
     }
@@ -102,7 +103,8 @@ fn after(begin: OffsetDateTime, by: By, end: OffsetDateTime) -> OffsetDateTime {
         By::Hour => begin + Duration::HOUR,
         By::Day => midnight(begin.date().next_day()),
         By::Month => {
-            let (year, month) = (begin.year(), begin.month().next());
+            let year = begin.year();
+            let month = begin.month().next();
             let year = if month == Month::January { year + 1 } else { year };
             midnight(Date::from_calendar_date(year, month, 1).ok())
         }

@@ -69,7 +69,8 @@ pub async fn replace_node(
     Path(old): Path<u64>,
     extract::Body(new): extract::Body<Member>,
 ) -> Reply<Status> {
-    let (replica, old) = (cx.directory.replica(), NodeId(old));
+    let replica = cx.directory.replica();
+    let old = NodeId(old);
     if !replica.is_leader() {
         return Err(Failure::unavailable(
             "this node is not the control plane's leader; send the request to another node",

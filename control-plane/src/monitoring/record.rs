@@ -41,7 +41,9 @@ impl Probed {
                 if failed > 0 && open.failed == 0 {
                     open.symptom = symptom;
                 }
-                (open.to, open.failed, open.slow) = (at, open.failed + failed, open.slow + slow);
+                open.to = at;
+                open.failed = open.failed + failed;
+                open.slow = open.slow + slow;
                 // A cell that is down explains more than the node or router that was noticed first.
                 let is_of_cell =
                     matches!(cause.as_deref().map(ProblemSubject::from_text), Some(ProblemSubject::Cell(_)));

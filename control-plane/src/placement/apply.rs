@@ -35,7 +35,8 @@ pub fn place(set: &mut ChangeSet<'_>, place: PlaceAccount, defaults: &[Quota], r
     let Some(chosen) = headroom::choose(&loads, wanted).map(|position| open.swap_remove(position)) else {
         return Err(Refusal::NoCellFits { why: why_none(&looked_at, &place.left_out) }.into());
     };
-    let (cell, mut home) = (chosen.considered.cell.clone(), chosen.cell.clone());
+    let cell = chosen.considered.cell.clone();
+    let mut home = chosen.cell.clone();
     let position = place.candidates.iter().position(|candidate| candidate.cell == cell);
     let quota = place.quota.or(position.and_then(|at| defaults.get(at)).copied().unwrap_or_default());
     home.accounts += 1;

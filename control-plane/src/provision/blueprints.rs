@@ -168,8 +168,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("dev.toml");
         fs::write(&file, BLUEPRINT).expect("writable");
-        let (cell, blueprints) =
-            ("c1".parse().expect("a label"), Blueprints::new(dir.path().join("cells"), Some(dir.path().into())));
+        let cell = "c1".parse().expect("a label");
+        let blueprints = Blueprints::new(dir.path().join("cells"), Some(dir.path().into()));
         let first = blueprints.fresh("dev").expect("valid");
         blueprints.keep(&cell, &first).expect("writable");
         fs::write(&file, BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");

@@ -125,14 +125,17 @@ impl Provisioner {
                 (dir.clone(), region, binaries, Tokens::Command { argv: admin_token.clone(), cells: dir.clone() })
             }
             Provision::Hosts(config @ HostsConfig { dir, region, binaries, .. }) => {
-                let (cells, key) = (dir.join("cells"), config.home().secret(FleetSecret::FleetKey));
+                let cells = dir.join("cells");
+                let key = config.home().secret(FleetSecret::FleetKey);
                 (cells.clone(), region, binaries, Tokens::Derived { key, cells })
             }
         };
         let certifications =
             Certifications::new(cells.clone(), binaries.clone(), key, surroundings.tls.clone(), tokens.clone());
         let blueprints = Blueprints::new(cells.clone(), blueprints);
-        let (mut local, mut hosts, mut supervisors) = (None, None, None);
+        let mut local = None;
+        let mut hosts = None;
+        let mut supervisors = None;
         let (nodes, programs): (Arc<dyn Nodes>, Arc<dyn Programs>) = match config {
             Provision::Local(config) => {
                 let made = Local::new(config.clone(), surroundings, directory.clone(), env.clone());

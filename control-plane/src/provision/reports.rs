@@ -27,7 +27,8 @@ impl<Name: Ord + Clone, Report: Measured> Reports<Name, Report> {
 
     /// Takes a report, in place of the machine's last one. A machine beyond [`HOSTS_MAX`] stays silent.
     pub fn hear(&self, name: Name, report: Report) {
-        let (mut last, now) = (self.last.lock(), self.clock.now());
+        let mut last = self.last.lock();
+        let now = self.clock.now();
         if last.len() >= HOSTS_MAX && !last.contains_key(&name) {
             last.retain(|_, (at, _)| now < *at + self.remembered);
             if last.len() >= HOSTS_MAX {
@@ -64,7 +65,8 @@ impl<Name: Ord + Clone, Report: Measured> Reports<Name, Report> {
 
     /// The last reports of all machines that are remembered, silent or not.
     pub fn remembered(&self) -> Vec<Report> {
-        let (last, now) = (self.last.lock(), self.clock.now());
+        let last = self.last.lock();
+        let now = self.clock.now();
         last.values().filter(|(at, _)| now < *at + self.remembered).map(|(_, report)| report.clone()).collect()
     }
 }

@@ -54,7 +54,8 @@ pub fn written_off_with(
     after: Option<AccountId>,
     (accounts_max, names_max): (usize, usize),
 ) -> Result<Vec<(AccountId, WrittenOff, Vec<String>)>, StoreError> {
-    let (mut found, mut names) = (Vec::<(AccountId, WrittenOff, Vec<String>)>::new(), 0);
+    let mut found = Vec::<(AccountId, WrittenOff, Vec<String>)>::new();
+    let mut names = 0;
     let mut cursor = view.cursor(keys::WRITTEN_OFF);
     cursor.seek(&behind(after))?;
     while let Some((key, value)) = cursor.entry() {

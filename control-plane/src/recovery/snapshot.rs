@@ -70,7 +70,8 @@ pub enum SnapshotError {
 pub fn write(view: &dyn Reader, build: &str, taken: Timestamp, to: &mut dyn Write) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
     // Older builds can read a snapshot that contains no records of version 8.
-    let (kind, records) = (KIND.to_owned(), if has_version_8(view)? { format::V8 } else { format::V7 });
+    let kind = KIND.to_owned();
+    let records = if has_version_8(view)? { format::V8 } else { format::V7 };
     let header = Header { kind, format: FORMAT, fleet, records, build: build.into(), taken };
     let mut sink = Hashing { to, hash: Sha256::new() };
     let failed = |why| SnapshotError::File { file: "the snapshot".into(), why };
@@ -207,14 +208,16 @@ impl<R: BufRead> Source<R> {
         if usize::from(family) >= FAMILIES.len() {
             return Err(self.damaged("a record has an unknown type"));
         }
-        let (key, value) = (self.field()?, self.field()?);
+        let key = self.field()?;
+        let value = self.field()?;
         self.rows += 1;
         Ok(Some(ImportedRow { family, key, value }))
     }
 
     /// Verifies the trailer and returns the checksum.
     fn check_end(&mut self) -> Result<[u8; 32], SnapshotError> {
-        let (count, computed) = (self.count.map(u64::from_be_bytes), self.hash.clone().finalize());
+        let count = self.count.map(u64::from_be_bytes);
+        let computed = self.hash.clone().finalize();
         let hash: [u8; 32] = self.plain()?;
         if count != Some(self.rows) || hash != <[u8; 32]>::from(computed) {
             return Err(self.damaged("its checksum does not match"));
@@ -263,7 +266,8 @@ impl Iterator for Batches {
     type Item = Result<Vec<ImportedRow>, SnapshotError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut batch, mut size) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut size = 0;
         loop {
             let row = match self.next.take().map(Some).map_or_else(|| self.source.row(), Ok) {
                 Ok(Some(row)) => row,

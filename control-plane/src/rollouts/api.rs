@@ -62,9 +62,12 @@ fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)>
 }
 
 async fn status(State(cx): State<Context>) -> Reply<RolloutStatus> {
-    let (programs, view) = (&*cx.provisioner.programs, cx.directory.view().await?);
-    let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
-    let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
+    let programs = &*cx.provisioner.programs;
+    let view = cx.directory.view().await?;
+    let cells = read::cells(&view)?;
+    let proofs = read::proofs(&view)?;
+    let processes = processes(programs, &cells, "")?;
+    let mut builds = BTreeMap::<String, Vec<String>>::new();
     builds_of(&processes)
         .for_each(|(process, build)| builds.entry(build.clone()).or_default().push(process.name.clone()));
     let mut of_cells = BTreeMap::<&CellId, Vec<&String>>::new();
@@ -112,7 +115,9 @@ async fn start(
         tokio::time::sleep(POLL_PAUSE).await;
     }
     let view = cx.directory.view().await?;
-    let (cells, proofs, last) = (read::cells(&view)?, read::proofs(&view)?, read::rollout(&view)?);
+    let cells = read::cells(&view)?;
+    let proofs = read::proofs(&view)?;
+    let last = read::rollout(&view)?;
     drop(view);
     let processes = with_build(&cx, &cells, &about.build).await?;
     let has_new_format = has_new_format(&cx, &about, &cells).await?;
@@ -145,7 +150,8 @@ async fn start(
 /// Refuses a rollout whose record would outgrow a Raft entry before every process is upgraded.
 fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), Failure> {
     let max = if directory_format >= format::V12 { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX_V11 };
-    let (max, count) = (max * RECORD_PERCENT_MAX / 100, processes.len());
+    let max = max * RECORD_PERCENT_MAX / 100;
+    let count = processes.len();
     let growth: usize = processes.iter().map(|process| process.name.len() + REACHED_BYTES).sum();
     let needed = format::encode(rollout).len() + growth;
     if needed > max {
@@ -159,9 +165,11 @@ fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u
 
 /// All processes, once a machine of the control plane has reported that it has the build.
 async fn with_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
-    let (programs, deadline) = (&*cx.provisioner.programs, cx.env.clock.now() + LISTENED_AFTER);
+    let programs = &*cx.provisioner.programs;
+    let deadline = cx.env.clock.now() + LISTENED_AFTER;
     loop {
-        let (has_listened, all) = (programs.has_listened(), processes(programs, cells, build)?);
+        let has_listened = programs.has_listened();
+        let all = processes(programs, cells, build)?;
         if has_listened && all.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {
             return Ok(all);
         }
@@ -234,7 +242,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_largest_rollout_is_stored_and_recovered_from_a_snapshot() {
-        let (old, new, fleet) = (World::start().await, World::start().await, FleetId(1));
+        let old = World::start().await;
+        let new = World::start().await;
+        let fleet = FleetId(1);
         let stored =
             |world: &World| read::rollout(&world.cx.directory.local_view()).expect("readable").expect("started");
         let (rollout, all) = fleet_of(28_000);
@@ -245,7 +255,8 @@ mod tests {
         let next = Box::new(BuildRollout { reached, ..stored(&old) });
         old.propose(RolloutCommand::StepRollout { next, step: None }).await;
 
-        let (file, mut bytes) = (old.dir.path().join("snapshot"), Vec::new());
+        let file = old.dir.path().join("snapshot");
+        let mut bytes = Vec::new();
         snapshot::write(&old.cx.directory.local_view(), "1", Timestamp(0), &mut bytes).expect("written");
         std::fs::write(&file, bytes).expect("writable");
         let copy = DirectorySnapshot::open(&file).expect("valid");

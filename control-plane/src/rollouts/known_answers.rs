@@ -100,7 +100,8 @@ impl Load {
     /// # Errors
     /// Describes the first successful response with incorrect content.
     pub async fn run(&self, processes: &[&Process]) -> Result<Vec<Tally>, String> {
-        let (until, mut tallies) = (self.env.clock.now() + LOAD_TIME, vec![Tally::default(); processes.len()]);
+        let until = self.env.clock.now() + LOAD_TIME;
+        let mut tallies = vec![Tally::default(); processes.len()];
         for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
             let rounds = processes.iter().zip(&mut tallies).filter_map(|(process, tally)| {
                 Some(self.round(&process.name, self.client_of(process), process.s3?, bytes, tally))
@@ -121,7 +122,8 @@ impl Load {
         if !responds(&self.plain, &self.signer, address, &self.bucket, &self.env).await {
             return Ok(None);
         }
-        let (name, mut tally) = (format!("the endpoint of {}", node.name), Tally::default());
+        let name = format!("the endpoint of {}", node.name);
+        let mut tally = Tally::default();
         let [.., largest] = LOAD_OBJECT_BYTES;
         self.round(&name, &self.plain, address, largest, &mut tally).await?;
         Ok(Some(tally))
@@ -155,7 +157,8 @@ impl Load {
         let clock = &self.env.clock;
         // A new key each time: a deletion that timed out may still be executed.
         let key = format!("{PREFIX}{:032x}", self.env.rng.u128());
-        let (object, mut is_written) = (TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1)), false);
+        let object = TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1));
+        let mut is_written = false;
         for kind in Kind::ALL {
             if matches!(kind, Kind::Read | Kind::List) && !is_written {
                 continue;

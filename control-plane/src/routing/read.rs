@@ -38,7 +38,8 @@ pub fn active_keys(view: &dyn Reader) -> Result<Vec<(AccessKeyId, AccountId)>, S
 
 /// Up to `max` routing changes after `version`, oldest first. `None` when some of them are no longer kept.
 pub fn changes(view: &dyn Reader, version: u64, max: usize) -> Result<Option<Vec<routing::Versioned>>, StoreError> {
-    let (next, found) = (version.saturating_add(1), kept_changes(view, version, max)?);
+    let next = version.saturating_add(1);
+    let found = kept_changes(view, version, max)?;
     // After a recovery the version is ahead of the changes.
     let reaches_back = match found.first() {
         Some(first) => first.version == next,

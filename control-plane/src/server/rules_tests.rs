@@ -270,7 +270,8 @@ async fn an_account_goes_where_it_may_and_why_is_on_record() {
 #[tokio::test]
 async fn a_new_account_gets_its_cells_default_quota_unless_told_otherwise_and_nothing_is_reserved_for_it() {
     let world = World::start().await;
-    let (gib, default) = (1_u64 << 30, (Some(5_u64 << 30), Some(500_000_u64)));
+    let gib = 1_u64 << 30;
+    let default = (Some(5_u64 << 30), Some(500_000_u64));
     let table = [
         (json!({}), default, 0),
         // Older clients send null for a quota that they do not set.
@@ -321,7 +322,8 @@ async fn a_changed_limit_or_quota_reserves_nothing_and_a_lower_quota_gives_back_
 async fn quota_suspension_and_disabled_keys_reach_the_cell_and_what_it_missed_is_brought_to_it() {
     let world = World::start().await;
     let (_, created) = create(&world, "ada", json!({ "quota": { "bytes": 1000 } })).await;
-    let (id, key) = (created["account_id"].as_str().expect("an id"), created["access_key_id"].as_str().expect("a key"));
+    let id = created["account_id"].as_str().expect("an id");
+    let key = created["access_key_id"].as_str().expect("a key");
     let account = id.parse().expect("an id");
     let in_cell = || world.cell.lock().settings.get(&account).cloned().expect("told");
     assert_eq!((in_cell().version, in_cell().quota.bytes), (1, Some(1000)));

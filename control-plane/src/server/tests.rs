@@ -119,7 +119,8 @@ async fn each_token_opens_what_it_is_for() {
 #[tokio::test]
 async fn processes_report_their_certificates_and_the_status_names_those_that_expire() {
     let world = World::start().await;
-    let (env, token) = (&world.cx.env, |text| Token::new(text).expect("long enough"));
+    let env = &world.cx.env;
+    let token = |text| Token::new(text).expect("long enough");
     let routes = super::router(world.cx.clone(), Default::default(), tokens(env));
     let any = "127.0.0.1:0".parse().expect("an address");
     let server = serve(env, any, Options::new("api"), routes).await.expect("a free port");

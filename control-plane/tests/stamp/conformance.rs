@@ -66,10 +66,8 @@ pub async fn run(kind: Kind) -> anyhow::Result<()> {
 
 impl Bench {
     async fn new(kind: Kind) -> anyhow::Result<Self> {
-        let (fleet, env) = (
-            Fleet::new(1, if kind == Kind::Terraform { Provisioned::ByTerraform } else { Provisioned::Here })?,
-            Env::system(),
-        );
+        let fleet = Fleet::new(1, if kind == Kind::Terraform { Provisioned::ByTerraform } else { Provisioned::Here })?;
+        let env = Env::system();
         let member = Member { node: NodeId(1), az: "az-a".parse()?, peer: "127.0.0.1:0".parse()? };
         let replica = ReplicaConfig {
             dir: fleet.at("directory"),
@@ -105,7 +103,8 @@ impl Bench {
             terraform.extend(format!("backend.path = {:?}", fleet.at("{cell}.tfstate")).parse::<toml::Table>()?);
         }
         let config: Provision = config["provision"].clone().try_into()?;
-        let (machine_token_file, rng) = (fleet.at("machine"), env.rng.clone());
+        let machine_token_file = fleet.at("machine");
+        let rng = env.rng.clone();
         let surroundings = Surroundings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
         let provisioner = Provisioner::new(
             &config,
@@ -124,10 +123,11 @@ impl Bench {
 
     /// A host with its real agent, which this process calls in place of the network.
     async fn add_host(&self, number: u8) -> anyhow::Result<()> {
-        let (name, az): (HostName, bulkhead_model::Az) =
-            (format!("h{number}").parse()?, ["az-c", "az-a", "az-b"][usize::from(number % 3)].parse()?);
+        let name: HostName = format!("h{number}").parse()?;
+        let az: bulkhead_model::Az = ["az-c", "az-a", "az-b"][usize::from(number % 3)].parse()?;
         let [.., high, low] = std::process::id().to_be_bytes();
-        let (address, digest) = (IpAddr::from([127, high | 1, low, number]), name.to_string());
+        let address = IpAddr::from([127, high | 1, low, number]);
+        let digest = name.to_string();
         let record = HostRecord {
             az: az.clone(),
             address,
@@ -162,8 +162,9 @@ impl Bench {
             opens_endpoint: true,
         };
         let mut agent = Agent::new(home, identity, self.fleet.at("no-overrides"), self.env.clone());
-        let (hosts, directory, stopping) =
-            (Arc::clone(self.provisioner.hosts().context("hosts")?), self.directory.clone(), self.env.tasks.stopping());
+        let hosts = Arc::clone(self.provisioner.hosts().context("hosts")?);
+        let directory = self.directory.clone();
+        let stopping = self.env.tasks.stopping();
         self.env.tasks.spawn("agent", async move {
             while stopping.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
                 let view = directory.local_view();
@@ -218,9 +219,12 @@ impl Bench {
     }
 
     async fn life(&self) -> anyhow::Result<()> {
-        let (id, nodes): (CellId, _) = ("t2".parse()?, &self.provisioner.nodes);
+        let id: CellId = "t2".parse()?;
+        let nodes = &self.provisioner.nodes;
         let blueprint = Blueprint::parse(&fs::read_to_string(self.fleet.at("blueprints/dev.toml"))?)?;
-        let (name, blueprint_hash, capacity) = (blueprint.name.clone(), blueprint.hash(), Figures::default());
+        let name = blueprint.name.clone();
+        let blueprint_hash = blueprint.hash();
+        let capacity = Figures::default();
         self.until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
         self.directory
             .propose(Command::RequestCell {
@@ -241,10 +245,13 @@ impl Bench {
         );
         let shape: Vec<_> = planned.iter().map(|node| (node.node.0, node.az.as_str())).collect();
         ensure!(shape == [(1, "az-a"), (2, "az-b"), (3, "az-c")], "{planned:?}");
-        (cell.nodes, cell.last_node, cell.state) = (planned, NodeId(3), CellState::Active);
+        cell.nodes = planned;
+        cell.last_node = NodeId(3);
+        cell.state = CellState::Active;
         self.start(Of { id: &id, cell: &cell }, &cell.nodes).await?;
 
-        let (old, new) = (cell.nodes[0].clone(), NodeId(4));
+        let old = cell.nodes[0].clone();
+        let new = NodeId(4);
         cell.replacement =
             Some(Replacement { old: old.node, new, planned: None, step: ReplaceStep::Joining, since: cell.since });
         let of = Of { id: &id, cell: &cell };
@@ -274,7 +281,8 @@ impl Bench {
 
     /// Releases the node that was replaced, and removes the cell.
     async fn end(&self, of: Of<'_>, old: NodeId) -> anyhow::Result<()> {
-        let (cell, nodes) = (of.cell, &self.provisioner.nodes);
+        let cell = of.cell;
+        let nodes = &self.provisioner.nodes;
         self.until("the old node is released", async || Ok(done(nodes.release(of, old).await?))).await?;
         ensure!(cell.nodes.iter().all(|node| self.runs(node)), "the other nodes are left alone");
         ensure!(

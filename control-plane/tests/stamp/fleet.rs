@@ -89,9 +89,11 @@ impl Fleet {
         let first = port_guard.local_addr()?.port();
         let mut free = (first..first + PORTS).filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
         let mut addresses = || free.by_ref().take(nodes).map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-        let (apis, peers): (Vec<SocketAddr>, Vec<SocketAddr>) = (addresses(), addresses());
+        let apis: Vec<SocketAddr> = addresses();
+        let peers: Vec<SocketAddr> = addresses();
         let port = free.next().context("no port is free")?;
-        let (cells, binaries) = (path("cells"), path("bin"));
+        let cells = path("cells");
+        let binaries = path("bin");
         let common = format!("dir = \"{cells}\"\nbinaries = \"{binaries}\"\nregion = \"us-east-1\"\n");
         let provision = match provisioned {
             Provisioned::Here => format!("[provision.local]\n{common}run = \"{}\"\nport_base = {port}\n", path("run")),

@@ -61,7 +61,8 @@ async fn write_off(fleet: &mut Fleet, cell: &str, count: u64) -> anyhow::Result<
 
 /// Creates an account with bucket names.
 async fn hold(fleet: &Fleet) -> anyhow::Result<()> {
-    let (api, email) = (fleet.endpoints(), "ada@example.com".to_owned());
+    let api = fleet.endpoints();
+    let email = "ada@example.com".to_owned();
     let wanted = CreateAccount {
         name: "Ada".into(),
         email,

@@ -84,7 +84,8 @@ async fn lose_leader(fleet: &mut Fleet, round: usize, moment: &CellState, made: 
 
 /// Waits until some more names are made.
 async fn enough(made: &RefCell<Made>) -> anyhow::Result<()> {
-    let (clock, before) = (Clock::system(), made.borrow().names.len());
+    let clock = Clock::system();
+    let before = made.borrow().names.len();
     let deadline = clock.now() + TIMEOUT;
     while made.borrow().names.len() < before + NAMES_MIN {
         anyhow::ensure!(clock.now() < deadline, "nothing is made any more");
@@ -108,7 +109,8 @@ async fn make(api: &Endpoints, round: usize, made: &RefCell<Made>) {
             // As a cell does it.
             let claimed: Result<Claimed, _> = api.repeatable(Method::POST, "/v1/buckets", Some(&wanted), CALL).await;
             if claimed.is_ok() {
-                let (mut made, now) = (made.borrow_mut(), clock.now());
+                let mut made = made.borrow_mut();
+                let now = clock.now();
                 let silence = made.last.map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
                 made.silence = made.silence.max(silence);
                 made.last = Some(now);

@@ -15,7 +15,8 @@ pub const MODULE: &str = include_str!("module.tf");
 
 pub async fn run() -> anyhow::Result<()> {
     let mut fleet = Fleet::new(1, Provisioned::ByTerraform)?;
-    let (modules, ledger) = (fleet.at("modules"), fleet.at("ledger"));
+    let modules = fleet.at("modules");
+    let ledger = fleet.at("ledger");
     fs::create_dir_all(&modules)?;
     fs::write(modules.join("main.tf"), MODULE)?;
     let nodes = fleet.at("nodes");
@@ -26,7 +27,8 @@ pub async fn run() -> anyhow::Result<()> {
     }
     let variables = fleet.at("fleet.json");
     let say = |refuses: &str| {
-        let (ledger, addresses) = (ledger.display(), addresses.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let ledger = ledger.display();
+        let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
         let text = format!("{{ \"ledger\": \"{ledger}\", \"addresses\": {addresses:?}, \"refuses\": \"{refuses}\" }}");
         fs::write(&variables, text)
     };

@@ -38,7 +38,8 @@ impl Kind {
 
     /// Runs the task in the background until the returned guard is dropped or the process stops.
     pub fn spawn(self, task: String, links: Vec<Link>, pace: Pace, env: &Env, reporter: Reporter) -> DropGuard {
-        let (progress, sequence) = (Arc::clone(&reporter), AtomicU64::new(0));
+        let progress = Arc::clone(&reporter);
+        let sequence = AtomicU64::new(0);
         let report = move |report| {
             progress(JobState::Running { sequence: sequence.fetch_add(1, Ordering::Relaxed), report });
         };

@@ -55,7 +55,8 @@ impl Jobs {
 
     /// Applies the leader's answer to a poll. A new connection stops all earlier jobs.
     pub fn apply(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
-        let (mut state, now) = (self.state.lock(), self.env.clock.now());
+        let mut state = self.state.lock();
+        let now = self.env.clock.now();
         if is_new_connection {
             *state = State::default();
         }
@@ -98,7 +99,8 @@ impl Jobs {
         let link = |JobCell { cell, account, nodes, ticket }| {
             Link::with_ticket(cell, account, self.client.clone(), &nodes, ticket)
         };
-        let (links, jobs): (Vec<_>, _) = (cells.into_iter().map(link).collect(), Arc::clone(self));
+        let links: Vec<_> = cells.into_iter().map(link).collect();
+        let jobs = Arc::clone(self);
         let reporter: Reporter = Arc::new(move |state| jobs.record(job, state));
         let pace = Pace::new(self.env.clock.clone(), rate, &self.window);
         let task = kind.spawn(task, links.clone(), pace, &self.env, reporter);
@@ -122,7 +124,8 @@ impl Jobs {
 
     /// Stops the jobs that cannot continue without the control plane, and updates the metrics.
     pub fn expire(&self) {
-        let (state, now) = (self.state.lock(), self.env.clock.now());
+        let state = self.state.lock();
+        let now = self.env.clock.now();
         let is_connected = state.contact.is_some_and(|contact| now < contact + UNATTENDED_AFTER);
         let continues =
             |job: &Running| now < job.renewed + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
@@ -143,7 +146,8 @@ impl Jobs {
         while self.state.lock().unsent.is_empty() {
             self.reported.notified().await;
         }
-        let (state, mut bytes) = (self.state.lock(), 0);
+        let state = self.state.lock();
+        let mut bytes = 0;
         let first = state.last_sent.wrapping_add(1);
         let queued = state.unsent.range(first..).chain(state.unsent.range(..first)).take(REPORTS_PER_BATCH);
         let fits = |(_, report): &(&u64, &JobState)| {

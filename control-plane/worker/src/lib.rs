@@ -77,7 +77,8 @@ impl Worker {
         env: Env,
         metrics: Metrics,
     ) -> Result<Self, StartError> {
-        let (token, address) = (read_token(&config.token_file)?, config.admin);
+        let token = read_token(&config.token_file)?;
+        let address = config.admin;
         let wire = Wire::open(config.tls.as_ref(), &[address], &env)?;
         let jobs = Jobs::new(kinds, Client::new(None, wire.client()), env.clone());
         let watched = Arc::clone(&jobs);
@@ -89,7 +90,8 @@ impl Worker {
         env.tasks.spawn("tell systemd", health::tell_systemd(waits));
         let nodes = Endpoints::new(Client::new(Some(&token), wire.client()), &config.control_plane);
         let leader = Leader { nodes, config: Config { admin: admin.address, ..config }, jobs };
-        let (stopping, instance) = (env.tasks.stopping(), env.rng.u64());
+        let stopping = env.tasks.stopping();
+        let instance = env.rng.u64();
         env.tasks.spawn("follow the control plane", async move {
             tokio::select! {
                 biased;
@@ -126,8 +128,8 @@ impl Leader {
     async fn poll(&self, instance: u64) {
         let Config { region, admin, .. } = self.config.clone();
         let build = bulkhead_service::build::own().to_owned();
-        let (mut poll, mut logged) =
-            (WorkerPoll { region, admin, build, instance, connection: None, received: 0 }, None);
+        let mut poll = WorkerPoll { region, admin, build, instance, connection: None, received: 0 };
+        let mut logged = None;
         loop {
             match self.call::<_, WorkerOrders>(POLL_PATH, &poll).await {
                 Ok(answer) => {

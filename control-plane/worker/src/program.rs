@@ -27,7 +27,8 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run(file: &Path) -> anyhow::Result<()> {
-    let (config, env): (Config, _) = (config::load(file)?, Env::system());
+    let config: Config = config::load(file)?;
+    let env = Env::system();
     let identity = Identity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
     open_files::raise()?;

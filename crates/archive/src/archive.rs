@@ -70,7 +70,8 @@ impl<'b> Archive<'b> {
                 bucket.url(&head.name.0)
             )));
         };
-        let (mut lines, mut digest) = (tempfile::tempfile().map_err(Error::Scratch)?, Sha256::new());
+        let mut lines = tempfile::tempfile().map_err(Error::Scratch)?;
+        let mut digest = Sha256::new();
         let downloaded = bucket.download(&head.name.manifest(), head.header_len, head.size, &mut |bytes| {
             digest.update(bytes);
             lines.write_all(bytes).map_err(Error::Scratch)
@@ -106,11 +107,13 @@ impl<'b> Archive<'b> {
 
     /// Downloads every file and checks its hash. Returns the totals of the intact files.
     pub fn verify(&self) -> Result<Totals> {
-        let (monitor, mut totals) = (&self.bucket.monitor, Totals::default());
+        let monitor = &self.bucket.monitor;
+        let mut totals = Totals::default();
         self.report_gaps(|_| true)?;
         monitor.total.add(self.summary.totals.bytes);
         let check = |files: Vec<Entry>| {
-            let (fetched, mut intact) = (self.prefetch(files.iter())?, Vec::new());
+            let fetched = self.prefetch(files.iter())?;
+            let mut intact = Vec::new();
             for file in files {
                 intact
                     .extend(monitor.tolerate(&file.path, self.read(&file, &fetched, &mut |_| Ok(())))?.map(|()| file));
@@ -172,7 +175,8 @@ impl<'b> Archive<'b> {
 
     /// The bytes that `sink` received are verified only once this function has succeeded.
     pub(crate) fn read(&self, file: &Entry, fetched: &BTreeMap<String, Bytes>, sink: Sink<'_>) -> Result<()> {
-        let (key, mut hasher) = (self.head.name.key(&file.path), blake3::Hasher::new());
+        let key = self.head.name.key(&file.path);
+        let mut hasher = blake3::Hasher::new();
         let mut receive = |bytes: &[u8]| {
             hasher.update(bytes);
             self.bucket.monitor.done.add(bytes.len() as u64);
@@ -194,7 +198,8 @@ impl<'b> Archive<'b> {
 ///
 /// The flag is set if a file is missing or was replaced, or the list of files is damaged.
 pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>> {
-    let (mut names, mut found) = (BTreeSet::new(), Vec::new());
+    let mut names = BTreeSet::new();
+    let mut found = Vec::new();
     search(bucket, prefix, &mut names)?;
     let inspect = |name: Name| -> Result<_> {
         let Some(head) = Head::find(bucket, &name)? else { return Ok(None) };

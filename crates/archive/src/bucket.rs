@@ -47,7 +47,9 @@ impl Bucket {
         let roots = profile.origin.starts_with("https:").then(roots).transpose();
         let client = OutsideClient::new(roots.map_err(|error| Error::Usage(error.to_string()))?);
         let (large_transfer, has_answered) = Default::default();
-        let (name, profile, runtime) = (name.into(), profile.into(), Handle::current());
+        let name = name.into();
+        let profile = profile.into();
+        let runtime = Handle::current();
         Ok(Self { name, monitor, env, large_transfer, profile, client, runtime, has_answered })
     }
 
@@ -181,10 +183,11 @@ impl Call<'_> {
     }
 
     fn refused(&self, response: &Response<Bytes>) -> Error {
-        let (S3Error { mut code, mut message, .. }, status) = (responses::error(response.body()), response.status());
+        let S3Error { mut code, mut message, .. } = responses::error(response.body());
+        let status = response.status();
         if code.is_empty() {
-            (code, message) =
-                (status.canonical_reason().unwrap_or_default().into(), "the response has no details".into());
+            code = status.canonical_reason().unwrap_or_default().into();
+            message = "the response has no details".into();
         }
         Error::Refused { request: self.describe(), status: status.as_u16(), code, message }
     }

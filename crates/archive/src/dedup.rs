@@ -47,7 +47,8 @@ pub struct Status {
 }
 
 pub fn status(bucket: &Bucket) -> Result<Status> {
-    let (enabled, response) = (is_enabled(bucket)?, bucket.call(Method::HEAD, "").send()?);
+    let enabled = is_enabled(bucket)?;
+    let response = bucket.call(Method::HEAD, "").send()?;
     let size = |name| header(&response, name)?.parse().ok();
     Ok(Status {
         enabled,
@@ -65,7 +66,8 @@ pub struct Estimate {
 
 /// Downloads the current objects under `prefix`, and counts their distinct pieces. Objects that cannot be deduplicated or read count in full.
 pub fn estimate(bucket: &Bucket, prefix: &str) -> Result<Estimate> {
-    let (sample, mut total) = (Mutex::default(), Estimate::default());
+    let sample = Mutex::default();
+    let mut total = Estimate::default();
     let scan_all = |objects: Vec<Listed>| {
         let sizes = |object: &Listed| {
             let mut scanned = 0;

@@ -22,7 +22,8 @@ pub fn diff_archives(old: &Archive<'_>, new: &Archive<'_>, report: Report<'_>) -
 }
 
 pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: Report<'_>) -> Result<()> {
-    let (mut tree, monitor) = (Tree::open(directory)?, &archive.bucket.monitor);
+    let mut tree = Tree::open(directory)?;
+    let monitor = &archive.bucket.monitor;
     for pair in join(archive.entries()?, tree.walk(monitor)) {
         let mut pair = pair?;
         if let (Some(old), Some(new)) = &mut pair

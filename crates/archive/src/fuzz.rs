@@ -17,7 +17,8 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", archiv
 /// An accepted entry is inside a directory of the archive, has a key of its own, and survives being written again.
 fn archive_manifest(input: &[u8]) {
     let Ok((_, len)) = Header::parse(input) else { return };
-    let (mut directories, mut keys) = (BTreeSet::new(), BTreeSet::new());
+    let mut directories = BTreeSet::new();
+    let mut keys = BTreeSet::new();
     for entry in manifest::entries(&input[len as usize..]).map_while(Result::ok) {
         let path = Path::new(OsStr::from_bytes(&entry.path.0));
         assert!(path.components().all(|component| matches!(component, Component::Normal(_))));

@@ -167,7 +167,9 @@ pub(crate) fn check_digest(summary: &Summary, lines: Sha256) -> Result<()> {
 
 /// Parses the lines after the header. Every path is relative, and follows the entry of its parent directory.
 pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<Entry>> {
-    let (mut line, mut last, mut offset) = (Vec::new(), None, 0);
+    let mut line = Vec::new();
+    let mut last = None;
+    let mut offset = 0;
     let mut next = move || {
         line.clear();
         let len = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(Error::Scratch)? as u64;
@@ -178,7 +180,8 @@ pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<En
         if !entry.may_follow(last.as_ref()) {
             return Err(invalid(format!("the entry \"{}\" is unsafe, out of order or malformed", entry.path)));
         }
-        (last, offset) = (Some(entry.path.clone()), offset + len);
+        last = Some(entry.path.clone());
+        offset = offset + len;
         Ok(Some(entry))
     };
     std::iter::from_fn(move || next().transpose())
@@ -189,14 +192,16 @@ pub(crate) fn join(
     old: impl Iterator<Item = Result<Entry>>,
     new: impl Iterator<Item = Result<Entry>>,
 ) -> impl Iterator<Item = Result<(Option<Entry>, Option<Entry>)>> {
-    let (mut old, mut new) = (old.fuse().peekable(), new.fuse().peekable());
+    let mut old = old.fuse().peekable();
+    let mut new = new.fuse().peekable();
     std::iter::from_fn(move || {
         let order = match (old.peek(), new.peek()) {
             (None, None) => return None,
             (Some(Ok(old)), Some(Ok(new))) => old.path.cmp(&new.path),
             _ => Ordering::Equal,
         };
-        let (old, new) = (old.next_if(|_| order.is_le()).transpose(), new.next_if(|_| order.is_ge()).transpose());
+        let old = old.next_if(|_| order.is_le()).transpose();
+        let new = new.next_if(|_| order.is_ge()).transpose();
         Some(old.and_then(|old| Ok((old, new?))))
     })
 }

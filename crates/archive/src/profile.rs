@@ -28,8 +28,8 @@ pub struct Profile {
 
 impl Profile {
     pub fn load(given: Overrides) -> Result<Self> {
-        let (config, credentials) =
-            (file("AWS_CONFIG_FILE", "config")?, file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?);
+        let config = file("AWS_CONFIG_FILE", "config")?;
+        let credentials = file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
         let name = given.profile.clone().or_else(|| variable("AWS_PROFILE")).unwrap_or_else(|| "default".into());
         let sections = [
             credentials.section(Some(&name)),
@@ -97,7 +97,8 @@ fn variable(name: &str) -> Option<String> {
 
 fn origin(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
-    let (scheme, host) = (uri.scheme_str()?, uri.authority()?);
+    let scheme = uri.scheme_str()?;
+    let host = uri.authority()?;
     let is_valid = ["http", "https"].contains(&scheme) && uri.path() == "/" && !url.contains(['@', '?']);
     is_valid.then(|| format!("{scheme}://{host}"))
 }

@@ -37,7 +37,8 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         archive.entries().map(|all| all.filter(|entry| entry.as_ref().map_or(true, |entry| is_selected(&entry.path))))
     };
     // This pass also validates the whole archive manifest before anything is written.
-    let (monitor, mut missing) = (&archive.bucket.monitor, paths.clone());
+    let monitor = &archive.bucket.monitor;
+    let mut missing = paths.clone();
     for entry in selected()? {
         let entry = entry?;
         monitor.total.add(entry.size);
@@ -50,9 +51,13 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         )));
     }
     let is_new = prepare_target(target, overwrite)?;
-    let (tree, links) = (Tree::open(target)?, tempfile::tempdir().map_err(Error::Scratch)?);
+    let tree = Tree::open(target)?;
+    let links = tempfile::tempdir().map_err(Error::Scratch)?;
     let restore = Restore { archive, links, overwrite, metadata: Metadata::new(archive) };
-    let (mut ahead, mut behind, mut totals, mut open) = (tree.clone(), tree.clone(), Totals::default(), Vec::new());
+    let mut ahead = tree.clone();
+    let mut behind = tree.clone();
+    let mut totals = Totals::default();
+    let mut open = Vec::new();
     // An existing target keeps its own mode and owner.
     let entries = selected()?.skip(usize::from(!is_new));
     let jobs = entries.map(|entry| restore.plan(&mut ahead, entry?)).filter_map(Result::transpose);
@@ -132,7 +137,8 @@ impl Restore<'_> {
 
     /// Returns the entries that did not fail.
     fn write_all(&self, mut tree: Tree, mut batch: Vec<(Entry, Step)>) -> Result<Vec<(Entry, Step)>> {
-        let (monitor, mut written) = (&self.archive.bucket.monitor, Vec::new());
+        let monitor = &self.archive.bucket.monitor;
+        let mut written = Vec::new();
         for (entry, step) in &mut batch {
             if self.overwrite && self.is_present(&mut tree, entry) {
                 monitor.done.add(entry.size);
@@ -170,7 +176,8 @@ impl Restore<'_> {
                 return self.metadata.restore(&fs::openat(parent, name, READ, Mode::empty())?.into(), entry);
             }
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let (file, mut offset) = (File::from(fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?), 0);
+            let file = File::from(fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
+            let mut offset = 0;
             self.archive.read(entry, fetched, &mut |bytes| {
                 for block in bytes.chunks(HOLE_BYTES) {
                     let end = offset + block.len() as u64;
@@ -190,7 +197,8 @@ impl Restore<'_> {
         let (parent, name) = path.split();
         // A repeated restore uses the same names, and so removes the files that an interruption left.
         let hash = blake3::hash(&[self.archive.summary.sha256.as_bytes(), name].concat());
-        let (parent, temporary) = (tree.directory(parent)?, format!(".bulkhead-{}", &hash.to_hex()[..24]));
+        let parent = tree.directory(parent)?;
+        let temporary = format!(".bulkhead-{}", &hash.to_hex()[..24]);
         let remove = || match fs::unlinkat(&parent, &temporary, AtFlags::empty()) {
             Err(Errno::NOENT) => Ok(()),
             other => other,
@@ -215,7 +223,8 @@ impl Restore<'_> {
             }
             return std::fs::write(group, &entry.path.0).map_err(Error::Scratch);
         }
-        let (directory, source) = (tree.directory(first.split().0)?, first.split().1);
+        let directory = tree.directory(first.split().0)?;
+        let source = first.split().1;
         self.archive.bucket.monitor.done.add(entry.size);
         self.replace(tree, &entry.path, |parent, name| {
             Ok(fs::linkat(directory, source, parent, name, AtFlags::empty())?)

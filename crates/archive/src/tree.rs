@@ -72,10 +72,12 @@ impl Tree {
 
     /// The first names that sort after `after`, in reverse order. The names of directories end with a slash.
     fn names(&mut self, path: &RawPath, after: &[u8]) -> Result<Vec<Vec<u8>>> {
-        let (directory, mut first) = (self.directory(&path.0)?, BinaryHeap::new());
+        let directory = self.directory(&path.0)?;
+        let mut first = BinaryHeap::new();
         for child in fs::Dir::read_from(&directory)? {
             let child = child?;
-            let (name, kind) = (child.file_name().to_bytes(), child.file_type());
+            let name = child.file_name().to_bytes();
+            let kind = child.file_type();
             // An error recurs, and is reported, when the entry is visited.
             let stat = || {
                 fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_directory_that_takes_several_passes_is_walked_in_order() -> Result<()> {
-        let (top, paths) = (tempfile::tempdir()?, ["a-", "a.b/", "a/", "a/x", "a/y", "a/z", "a0", "b", "c", "d/"]);
+        let top = tempfile::tempdir()?;
+        let paths = ["a-", "a.b/", "a/", "a/x", "a/y", "a/z", "a0", "b", "c", "d/"];
         for path in paths {
             let full = top.path().join(path);
             if path.ends_with('/') { std::fs::create_dir(full) } else { std::fs::write(full, "") }?;

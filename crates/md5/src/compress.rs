@@ -132,7 +132,8 @@ fn compress<W: Word>(before: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 
 fn round<W: Word, const ROUND: usize>(mut now: [W; 4], words: &[W; 16], sines: &[u32; 64]) -> [W; 4] {
     macro_rules! steps {
         ($($step:literal)*) => {$({
-            let ([a, b, c, d], (first, stride)) = (now, ORDER[ROUND]);
+            let [a, b, c, d] = now;
+            let (first, stride) = ORDER[ROUND];
             // Only `b` comes from the step before, so it is used as late as possible.
             let early = a.plus(words[(first + stride * $step) % 16]).plus_constant(sines[16 * ROUND + $step]);
             let sum = match ROUND {

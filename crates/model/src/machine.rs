@@ -109,8 +109,8 @@ impl Volume {
                 let throughput = throughput.unwrap_or(0);
                 // 0.25 MiB/s for each of its IOPS.
                 let most = (1_000 * MIB).min(self.iops * MIB / 4);
-                let (what, why) =
-                    ("machine.volume.throughput_bytes", "AWS supports only this range for gp3 with these IOPS");
+                let what = "machine.volume.throughput_bytes";
+                let why = "AWS supports only this range for gp3 with these IOPS";
                 blueprint.check(what, throughput, 125 * MIB, most, why)?;
                 blueprint.check(
                     "machine.volume.throughput_bytes modulo 1 MiB",

@@ -74,7 +74,8 @@ mod tests {
         let gone = nine[4].1;
         let left: Vec<_> = nine.iter().filter(|(_, node)| *node != gone).cloned().collect();
         for n in 0..500 {
-            let (before, after) = (hand(n, &nine), hand(n, &left));
+            let before = hand(n, &nine);
+            let after = hand(n, &left);
             let changed = before.iter().zip(&after).filter(|(one, other)| one != other).count();
             assert_eq!(changed, usize::from(before.contains(&gone.0)));
         }

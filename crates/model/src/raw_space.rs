@@ -129,7 +129,8 @@ mod tests {
     fn a_transfer_that_outruns_the_coder_fills_the_cell_without_overfilling_it_or_blocking_tenants() {
         const BLOB: u64 = BLOB_BYTES_MAX;
         for (scheme, blobs) in Scheme::ALL.into_iter().flat_map(|scheme| [(scheme, 10), (scheme, 5_000)]) {
-            let (budget, mut usage) = (RawBudget::new(scheme, blobs * BLOB), RawUsage::default());
+            let budget = RawBudget::new(scheme, blobs * BLOB);
+            let mut usage = RawUsage::default();
             // Each round is one grace period.
             while usage.shards_only < budget.capacity {
                 while usage.shards_only + usage.waiting < budget.capacity {
@@ -140,12 +141,14 @@ mod tests {
                     usage.waiting += BLOB;
                 }
                 while usage.waiting > 0 && budget.may_code(usage, BLOB) {
-                    (usage.waiting, usage.coded) = (usage.waiting - BLOB, usage.coded + BLOB);
+                    usage.waiting = usage.waiting - BLOB;
+                    usage.coded = usage.coded + BLOB;
                 }
                 assert!(usage.coded > 0, "{scheme} makes no progress: {usage:?}");
                 assert!(budget.used(usage) <= budget.total(), "{scheme} overfills: {usage:?}");
                 assert!(budget.admits(usage, WriteKind::New, 1 << 20), "{scheme} blocks tenants: {usage:?}");
-                (usage.shards_only, usage.coded) = (usage.shards_only + usage.coded, 0);
+                usage.shards_only = usage.shards_only + usage.coded;
+                usage.coded = 0;
             }
         }
     }

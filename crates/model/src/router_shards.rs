@@ -53,9 +53,11 @@ mod tests {
 
     #[test]
     fn a_router_that_leaves_changes_only_the_hands_it_was_in() {
-        let (before, after) = (routers(9), routers(8));
+        let before = routers(9);
+        let after = routers(8);
         for n in 0..1000 {
-            let (old, new) = (routers_of(account(n), &before, 3), routers_of(account(n), &after, 3));
+            let old = routers_of(account(n), &before, 3);
+            let new = routers_of(account(n), &after, 3);
             let had_it = old.iter().any(|router| *router == "router-9");
             let kept: Vec<_> = old.iter().filter(|router| **router != "router-9").collect();
             assert!(kept.iter().all(|router| new.contains(router)), "{old:?} to {new:?}");
@@ -66,7 +68,8 @@ mod tests {
     #[test]
     fn hands_differ_and_are_of_one_size() {
         let routers = routers(8);
-        let (mut hands, mut load) = (BTreeSet::new(), HashMap::<&String, usize>::new());
+        let mut hands = BTreeSet::new();
+        let mut load = HashMap::<&String, usize>::new();
         for n in 0..2800 {
             let hand = routers_of(account(n), &routers, 2);
             assert!(hand.len() == 2 && hand[0] != hand[1]);

@@ -104,7 +104,9 @@ impl RoutingTable {
 
     /// Applies changes of the feed in order. One call with many changes costs much less than one call for each.
     pub fn apply_all(&mut self, changes: impl IntoIterator<Item = Versioned>) {
-        let (mut accounts, mut buckets, mut keys) = (Edits::default(), Edits::default(), Edits::default());
+        let mut accounts = Edits::default();
+        let mut buckets = Edits::default();
+        let mut keys = Edits::default();
         for Versioned { version, change } in changes {
             if version <= self.version {
                 continue;

@@ -86,7 +86,8 @@ impl Setting {
         let setting = self.name;
         for value in std::iter::once(&held.value).chain(held.shares.iter().map(|share| &share.value)) {
             if !self.kind.admits(value) {
-                let (found, allowed) = (value.to_string(), self.kind.to_string());
+                let found = value.to_string();
+                let allowed = self.kind.to_string();
                 return Err(Invalid::Value { setting, found, allowed });
             }
         }

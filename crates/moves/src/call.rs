@@ -442,7 +442,8 @@ impl Proof {
     pub fn difference(&self, copy: &Self) -> Option<String> {
         let rows = |digest: Option<&Digest>| digest.map_or(0, |digest| digest.rows);
         let differs = |what: &str, own, other| {
-            let (here, there) = (rows(own), rows(other));
+            let here = rows(own);
+            let there = rows(other);
             (own != other)
                 .then(|| format!("the checksums of {what} differ (rows: {here} in the original, {there} in the copy)"))
         };

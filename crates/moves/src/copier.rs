@@ -122,7 +122,9 @@ impl Copier<'_> {
 
     /// Transfers some pages. Returns whether the source can be fenced.
     async fn round(&mut self) -> Result<bool, Interruption> {
-        let (source, target, pace) = (self.source, self.target, self.pace);
+        let source = self.source;
+        let target = self.target;
+        let pace = self.pace;
         let CopyAccount { series, has_rows, .. } = self.job;
         if self.copy.is_none() {
             // Status calls have a short timeout, so they pass over a hung node quickly.
@@ -163,7 +165,8 @@ impl Copier<'_> {
 
     /// Keeps up without a rate limit until the source is fenced, and then copies the rest.
     async fn cut_over(&mut self) -> Result<(), Interruption> {
-        let (pace, fenced) = (self.pace.urgent(), Presence::Fenced { epoch: self.job.epoch });
+        let pace = self.pace.urgent();
+        let fenced = Presence::Fenced { epoch: self.job.epoch };
         let interval = (self.last_round * 4).clamp(READY_ROUND_INTERVAL_MIN, LAST_ROUND_MAX);
         let mut next_round = pace.clock.now() + interval;
         while self.source.status().await?.presence != fenced {

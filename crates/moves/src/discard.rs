@@ -46,7 +46,8 @@ impl Verification {
     pub async fn advance(&mut self, home: &Link, copy: &Link, pace: &Pace) -> Result<Option<DiscardProof>, Failure> {
         let step = self.step(home, copy, pace).await;
         step.map_err(|why| {
-            let (copy, home) = (&copy.cell, &home.cell);
+            let copy = &copy.cell;
+            let home = &home.cell;
             Failure::Transient(format!(
                 "the copy in cell {copy} is kept until cell {home} has verified all of the account's data: {why}"
             ))

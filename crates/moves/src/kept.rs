@@ -15,7 +15,8 @@ use bytes::Bytes;
 /// # Errors
 /// Stops with [`Failure::Permanent`] when the copy cannot follow any more.
 pub async fn follow(home: &Link, copy: &Link, series: Series, pace: &Pace) -> Result<bool, Interruption> {
-    let (since, status) = (pace.clock.now(), series.status(copy, None).await?);
+    let since = pace.clock.now();
+    let status = series.status(copy, None).await?;
     let step = status.step;
     let moved = transfer::page((home, copy), series.began, status, pace).await;
     let moved = series::confirm(moved, copy, step).await?;

@@ -176,7 +176,8 @@ impl Link {
     }
 
     async fn on_any_node<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Result<A, CodedFailure> {
-        let (mut node, mut left) = (self.current.load(Ordering::Relaxed), self.nodes.len());
+        let mut node = self.current.load(Ordering::Relaxed);
+        let mut left = self.nodes.len();
         loop {
             // Set first, so that a node that hangs is passed over even if the caller gives up.
             self.current.store(node.wrapping_add(1), Ordering::Relaxed);

@@ -172,7 +172,8 @@ impl Pace {
 
     /// Waits until a chunk of `len` bytes may be read. Cancel safe.
     pub(crate) async fn admit(&self, route: &Route, len: u32) -> InFlight {
-        let (job, weight) = (&self.window.job, u64::from(len.max(JOB_CHUNK_WEIGHT_MIN)));
+        let job = &self.window.job;
+        let weight = u64::from(len.max(JOB_CHUNK_WEIGHT_MIN));
         let _first = job.line.lock().await;
         self.spend(len.into()).await;
         while !job.flow.lock().has_room(weight) {
@@ -212,7 +213,8 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let (job, took) = (&self.pace.window.job, self.pace.clock.now() - self.began);
+        let job = &self.pace.window.job;
+        let took = self.pace.clock.now() - self.began;
         let mut flow = job.flow.lock();
         let load = self.load.max(flow.in_flight);
         if took > CALL_TIME_TARGET * 2 {

@@ -76,7 +76,9 @@ pub enum Outcome {
 /// # Errors
 /// [`Failure::Permanent`] when the destination refuses it.
 pub async fn deliver(source: &Link, target: &Link, replica: Bytes, pace: &Pace) -> Result<(), Failure> {
-    let (source, target, replica) = (&source.fork(), target.fork(), &replica);
+    let source = &source.fork();
+    let target = target.fork();
+    let replica = &replica;
     let receipt = target.call(&Call::Deliver { replica: replica.clone() }).await?;
     let read = |blob: Blob, (index, len): (u32, u32)| async move {
         match blob.id {

@@ -149,7 +149,8 @@ impl Rescue<'_> {
     /// # Errors
     /// When a cell does not answer.
     pub async fn copy_page(mut self, pace: &Pace) -> Result<Option<(u64, String)>, Failure> {
-        let (lacking, mut failed) = (self.lacking().await?.unwrap_or_default(), None);
+        let lacking = self.lacking().await?.unwrap_or_default();
+        let mut failed = None;
         let links = (self.deposed, self.home);
         let copies: Vec<_> = lacking.into_iter().map(|one| copy(links, one, pace).boxed()).collect();
         let outcomes: Vec<_> = stream::iter(copies).buffered(RESCUES_AT_ONCE).collect().await;
@@ -161,12 +162,16 @@ impl Rescue<'_> {
 }
 
 async fn copy((deposed, home): (&Link, &Link), candidate: Candidate, pace: &Pace) -> Result<(), String> {
-    let (deposed, home, Candidate { name, summary, .. }) = (deposed.fork(), home.fork(), candidate);
+    let deposed = deposed.fork();
+    let home = home.fork();
+    let Candidate { name, summary, .. } = candidate;
     let copied = async {
         let version: Bytes = deposed.call(&Call::Read { summary: summary.clone() }.into()).await?;
         let receipt = home.call(&Call::Store { version: version.clone() }.into()).await?;
         let read = |blob: Blob, (index, len): (u32, u32)| {
-            let (deposed, summary, version) = (&deposed, summary.clone(), version.clone());
+            let deposed = &deposed;
+            let summary = summary.clone();
+            let version = version.clone();
             async move {
                 match blob.id {
                     blob @ Blob::FLATTENED.. => {

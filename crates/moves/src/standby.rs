@@ -76,7 +76,8 @@ pub async fn follow(
     proves: bool,
     pace: &Pace,
 ) -> Result<Followed, Failure> {
-    let (since, position) = (pace.clock.now(), status.position.clone());
+    let since = pace.clock.now();
+    let position = status.position.clone();
     let answer = if proves {
         home.call(&Call::ExportProven { follower: copy.follower(), position }).await
     } else {

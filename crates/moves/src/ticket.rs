@@ -77,8 +77,10 @@ pub enum Grant {
 impl Grant {
     /// Has no wildcard arm, so that each new call needs a decision. The cell also checks that the ids in a call belong to the ticket's account.
     pub fn allows(&self, call: &Call) -> bool {
-        let (exports, imports) = (matches!(self, Self::Export { .. }), matches!(self, Self::Import { .. }));
-        let (backs_up, restores) = (matches!(self, Self::Backup { .. }), matches!(self, Self::Restore { .. }));
+        let exports = matches!(self, Self::Export { .. });
+        let imports = matches!(self, Self::Import { .. });
+        let backs_up = matches!(self, Self::Backup { .. });
+        let restores = matches!(self, Self::Restore { .. });
         let stores_objects = matches!(
             self,
             Self::ReceiveReplicas
@@ -282,7 +284,8 @@ impl TicketKey {
 
     /// Does not use the cell's public key, because a worker could seal a key of its own to that.
     pub fn seal(&self, rng: &Rng, account: AccountId, key: &BackupKey) -> SealedKey {
-        let (mut nonce, mut bytes) = ([0; NONCE_LEN], key.0.to_vec());
+        let mut nonce = [0; NONCE_LEN];
+        let mut bytes = key.0.to_vec();
         rng.fill(&mut nonce);
         self.seals
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), bound(account), &mut bytes)

@@ -152,7 +152,8 @@ impl State {
 
     /// The keys that the feed names, and one more of the scan, as they are now.
     fn export(&self) -> Option<Page> {
-        let (from, mut rows) = (self.position, [None; KEYS]);
+        let from = self.position;
+        let mut rows = [None; KEYS];
         let changed = self.feed.iter().flatten().skip(from.feed).copied();
         changed.chain((from.scan..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
         let to = Position { scan: KEYS.min(from.scan + 1), ..self.end() };

@@ -89,7 +89,8 @@ impl Key {
         let number = |text: Option<String>| BASE64.decode(text?).ok();
         // An uncompressed point: both coordinates have the length of the curve's field.
         let point = |bytes: usize| {
-            let (x, y) = (number(x)?, number(y)?);
+            let x = number(x)?;
+            let y = number(y)?;
             (x.len() == bytes && y.len() == bytes).then(|| [vec![4], x, y].concat())
         };
         let material = match (kty.as_str(), crv.as_deref()) {
@@ -114,7 +115,8 @@ impl Key {
     }
 
     fn has_signed(&self, token: &Token) -> bool {
-        let (text, signature) = (token.signed.as_bytes(), token.signature.as_slice());
+        let text = token.signed.as_bytes();
+        let signature = token.signature.as_slice();
         let verified = match &self.material {
             Material::Rsa { n, e } => RsaPublicKeyComponents { n, e }.verify(rsa(token.algorithm), text, signature),
             Material::P256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(text, signature),

@@ -31,7 +31,8 @@ impl Filter {
 
 /// A prefix is already a hash, so its halves serve for double hashing.
 fn probes(prefix: u64, len: usize) -> impl Iterator<Item = (usize, u8)> {
-    let (first, step) = (prefix >> 32, (prefix & 0xffff_ffff) | 1);
+    let first = prefix >> 32;
+    let step = (prefix & 0xffff_ffff) | 1;
     let bits = (0..PROBES).map(move |probe| (first + probe * step) % (len as u64 * 8));
     bits.map(|bit| (usize::try_from(bit / 8).expect("below the length"), 1 << (bit % 8)))
 }

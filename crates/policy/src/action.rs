@@ -115,16 +115,22 @@ impl Actions {
     /// # Errors
     /// The first name that matches no action.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let (mut set, mut names_kms, mut names_replication) = (vec![false; ACTIONS.len()], false, false);
+        let mut set = vec![false; ACTIONS.len()];
+        let mut names_kms = false;
+        let mut names_replication = false;
         let mut needs_format_14 = false;
         let mut needs_format_15 = false;
         for name in names {
             let wanted = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
-            let (mut matched, mut is_of_kms, mut is_of_replication, mut is_of_format_14) = (false, true, true, true);
+            let mut matched = false;
+            let mut is_of_kms = true;
+            let mut is_of_replication = true;
+            let mut is_of_format_14 = true;
             let mut is_of_format_15 = true;
             for (is_in, (action, target)) in set.iter_mut().zip(ACTIONS.iter()) {
                 if wanted.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
-                    (*is_in, matched) = (true, true);
+                    *is_in = true;
+                    matched = true;
                     is_of_format_15 &= *action == "sts:RevokeSession";
                     is_of_kms &= *target == Target::Key;
                     is_of_replication &= OF_REPLICATION.contains(action);

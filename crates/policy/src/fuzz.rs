@@ -89,7 +89,8 @@ fn patterns(input: &[u8]) {
     };
     let _ = Pattern::parse(pattern, Syntax { wildcards: true, variables: true })
         .map(|read| read.matches(text, &Everything));
-    let (tokens, characters): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
+    let tokens: Vec<char> = pattern.chars().collect();
+    let characters: Vec<char> = text.chars().collect();
     if tokens.len().max(characters.len()) > PATTERN_CHARACTERS_MAX {
         return;
     }

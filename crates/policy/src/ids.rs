@@ -49,7 +49,9 @@ pub fn id_behind<'n>(arn: &str, name: &'n str) -> Option<&'n str> {
 
 /// The principals of the kind `AWS` in a valid policy, with their places in its text. Nothing else in a policy has a field of this name.
 fn principals(document: &str) -> Vec<(Range<usize>, String)> {
-    let (mut found, mut is_principal, mut from) = (Vec::new(), false, 0);
+    let mut found = Vec::new();
+    let mut is_principal = false;
+    let mut from = 0;
     while let Some(begin) = document[from..].find('"').map(|at| from + at) {
         let mut strings = serde_json::Deserializer::from_str(&document[begin..]).into_iter::<String>();
         let Some(Ok(text)) = strings.next() else { break };
@@ -64,7 +66,8 @@ fn principals(document: &str) -> Vec<(Range<usize>, String)> {
 }
 
 fn replaced(document: &str, changes: Vec<(Range<usize>, String)>) -> String {
-    let (mut text, mut done) = (String::with_capacity(document.len()), 0);
+    let mut text = String::with_capacity(document.len());
+    let mut done = 0;
     for (place, new) in changes {
         text.push_str(&document[done..place.start]);
         text.push_str(&new);

@@ -120,7 +120,8 @@ fn variable_token(inner: &str) -> Result<Token, String> {
 
 /// Matches from left to right. Where a character does not match, the last `*` takes one more.
 fn glob(tokens: &[Token], text: &str) -> bool {
-    let (mut at, mut rest) = (0, text.chars());
+    let mut at = 0;
+    let mut rest = text.chars();
     let mut last_many = None;
     loop {
         match (tokens.get(at), rest.clone().next()) {
@@ -142,7 +143,8 @@ fn glob(tokens: &[Token], text: &str) -> bool {
                 if from.next().is_none() {
                     return false;
                 }
-                (at, rest) = (*after, from.clone());
+                at = *after;
+                rest = from.clone();
             }
         }
     }

@@ -373,8 +373,8 @@ mod tests {
 
     #[test]
     fn not_principal_spares_a_user_only_together_with_its_account() {
-        let (user, root) =
-            (Principal::Arn("arn:aws:iam::100000000000:user/bob".into()), Principal::Account(account(0)));
+        let user = Principal::Arn("arn:aws:iam::100000000000:user/bob".into());
+        let root = Principal::Account(account(0));
         assert!(!spares(std::slice::from_ref(&user), &bob()) && !spares(std::slice::from_ref(&root), &bob()));
         assert!(spares(&[user, root.clone()], &bob()));
         assert!(spares(&[root], &Caller::Known(Identity::Root(account(0)))));

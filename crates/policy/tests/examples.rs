@@ -50,7 +50,9 @@ fn asked(line: &str) -> Asked {
     let (question, answer) = line.rsplit_once(": ").expect("an answer");
     let mut words = question.split(' ');
     let mut next = || words.next().expect("a caller, an action and a resource");
-    let (who, action, resource) = (next(), next(), next());
+    let who = next();
+    let action = next();
+    let resource = next();
     let caller = caller(who);
     let resource = match action.split_once(':') {
         Some(("s3", _)) => format!("arn:aws:s3:::{resource}"),
@@ -116,7 +118,8 @@ fn policy(statements: &[(bool, usize, usize)]) -> Option<Policy> {
         .iter()
         .map(|(denies, action, resource)| {
             let effect = if *denies { "Deny" } else { "Allow" };
-            let (action, resource) = (ACTIONS[*action], RESOURCES[*resource]);
+            let action = ACTIONS[*action];
+            let resource = RESOURCES[*resource];
             format!(r#"{{"Effect": "{effect}", "Action": "{action}", "Resource": "{resource}"}}"#)
         })
         .collect();
@@ -150,7 +153,9 @@ proptest! {
 #[test]
 fn a_session_may_do_only_what_its_own_policy_allows_too() {
     let of = |statements: &[(bool, usize, usize)]| policy(statements).expect("statements");
-    let (read, all, others) = (of(&[(false, 0, 1)]), of(&[(false, 3, 0)]), of(&[(false, 3, 0), (true, 3, 2)]));
+    let read = of(&[(false, 0, 1)]);
+    let all = of(&[(false, 3, 0)]);
+    let others = of(&[(false, 3, 0), (true, 3, 2)]);
     let bucket = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}"#;
     let bucket = Policy::of_bucket(bucket, "b").expect("valid");
     for (role, session, line, expected) in [
@@ -173,7 +178,8 @@ fn a_session_may_do_only_what_its_own_policy_allows_too() {
 #[test]
 fn the_policy_of_a_session_does_not_limit_what_a_bucket_allows_to_this_session_by_name() {
     let of = |statement: (bool, usize, usize)| policy(&[statement]).expect("a statement");
-    let (elsewhere, not_here) = (of((false, 3, 4)), policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements"));
+    let elsewhere = of((false, 3, 4));
+    let not_here = policy(&[(false, 3, 4), (true, 3, 1)]).expect("statements");
     let asked = asked(&format!("{OWNER}:role/r/s1 s3:GetObject b/a: no"));
     let Asked { caller, action, resource, .. } = &asked;
     for (name, session, owner, expected) in [
@@ -200,8 +206,10 @@ fn a_role_is_assumed_by_those_it_trusts() {
     };
     let trust = |who: &str| statement("Allow", &format!(r#","Principal":{{"AWS":"{who}"}}"#));
     let own = |effect: &str| Policy::of_identity(&statement(effect, r#","Resource":"*""#)).expect("valid");
-    let (may, may_not) = (own("Allow"), own("Deny"));
-    let (bob, account) = ("arn:aws:iam::100000000000:user/bob", "100000000000");
+    let may = own("Allow");
+    let may_not = own("Deny");
+    let bob = "arn:aws:iam::100000000000:user/bob";
+    let account = "100000000000";
     for (who, trusted, own, expected) in [
         ("100000000000:user/bob", bob, None, true),
         ("100000000000:user/bob", bob, Some(&may_not), false),
@@ -232,7 +240,8 @@ fn a_role_is_assumed_by_those_it_trusts() {
 
 /// Whether `who` may assume a role of the first account.
 fn assumes(who: &str, own: Option<&Policy>, trust: Option<&Policy>) -> bool {
-    let (owner, resource) = ("100000000000".parse().expect("an account"), "arn:aws:iam::100000000000:role/r");
+    let owner = "100000000000".parse().expect("an account");
+    let resource = "arn:aws:iam::100000000000:role/r";
     let request = Request { caller: &caller(who), action: "sts:AssumeRole", resource, owner, values: &NoValues };
     let own: Vec<&Policy> = own.into_iter().collect();
     may_assume(&request, Policies { identity: &own, session: None, resource: trust })

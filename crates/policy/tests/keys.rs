@@ -32,8 +32,12 @@ fn allows(statements: &[String], caller: &Caller, own: Option<&str>) -> bool {
 
 #[test]
 fn the_policy_of_a_key_must_allow_its_use() {
-    let (root, bob, guest) = (Caller::Known(Identity::Root(account(OWNER))), user(OWNER), user(OWNER + 1));
-    let (of_owner, of_guest, by_name) = ("100000000000", "100000000001", "arn:aws:iam::100000000000:user/bob");
+    let root = Caller::Known(Identity::Root(account(OWNER)));
+    let bob = user(OWNER);
+    let guest = user(OWNER + 1);
+    let of_owner = "100000000000";
+    let of_guest = "100000000001";
+    let by_name = "arn:aws:iam::100000000000:user/bob";
     for (principal, caller, own, expected) in [
         (of_owner, &root, None, true),
         (of_owner, &bob, None, false),

@@ -49,7 +49,8 @@ impl StateMachine {
                 return Ok(outcomes);
             }
         }
-        let (store, machine) = (Arc::clone(&self.store), Arc::clone(&self.machine));
+        let store = Arc::clone(&self.store);
+        let machine = Arc::clone(&self.machine);
         let applied = blocking(&self.tasks, move || apply_batch(&store, &*machine, &batch, Stall::Wait)).await?;
         applied.ok_or_else(|| io::Error::other("the state store refused a write that may wait"))
     }
@@ -95,7 +96,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, from: Arc<Saved>) -> Result<(), io::Error> {
-        let (store, checkpoints, last) = (Arc::clone(&self.store), Arc::clone(&self.checkpoints), meta.last_log_id);
+        let store = Arc::clone(&self.store);
+        let checkpoints = Arc::clone(&self.checkpoints);
+        let last = meta.last_log_id;
         let newest = self.machine.newest_format();
         blocking(&self.tasks, move || {
             version::check(from.applied().version, newest)?;
@@ -114,7 +117,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Arc<Saved>;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Arc<Saved>>, io::Error> {
-        let (store, checkpoints) = (Arc::clone(&self.store), Arc::clone(&self.checkpoints));
+        let store = Arc::clone(&self.store);
+        let checkpoints = Arc::clone(&self.checkpoints);
         let take = move || {
             let saved = checkpoints.take(&store.database(), store.families())?;
             // Once this returns the log may be purged up to here. Syncing now spares log writes the wait for it then.
@@ -136,7 +140,9 @@ async fn next_batch<Strm>(entries: &mut Strm) -> Result<(Vec<Entry>, Vec<Respond
 where
     Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin,
 {
-    let (mut batch, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut responders = Vec::new();
+    let mut bytes = 0;
     while batch.len() < APPLY_ENTRIES_MAX && bytes < APPLY_BYTES_MAX {
         let Some(item) = entries.next().await else { break };
         let (entry, responder) = item?;
@@ -158,7 +164,9 @@ pub(crate) fn apply_batch(
     let database = &*store.database();
     let mut overlay = Overlay::new(database);
     let mut outcomes = Vec::with_capacity(entries.len());
-    let (mut last, mut membership, mut version) = (None, None, None);
+    let mut last = None;
+    let mut membership = None;
+    let mut version = None;
     let mut changes = vec![0; entries.len()];
     for (entry, digest) in entries.iter().zip(&mut changes) {
         last = Some(entry.log_id);

@@ -65,13 +65,15 @@ mod tests {
         let applied = |first: u64, odd: u64| {
             let mut digests = Digests::default();
             for index in first..3 * DIGEST_ENTRIES + 1 {
-                let (family, value) =
-                    (Family { index: 0, name: "keys", large_values: false }, vec![u8::from(index == odd)]);
+                let family = Family { index: 0, name: "keys", large_values: false };
+                let value = vec![u8::from(index == odd)];
                 digests.add(index, of_entry(&[Mutation::Put { family, key: index.to_be_bytes().into(), value }]));
             }
             digests.complete().into_values().collect::<Vec<_>>()
         };
-        let (whole, restarted, diverged) = (applied(0, u64::MAX), applied(1, u64::MAX), applied(0, DIGEST_ENTRIES));
+        let whole = applied(0, u64::MAX);
+        let restarted = applied(1, u64::MAX);
+        let diverged = applied(0, DIGEST_ENTRIES);
         assert_eq!((whole.len(), &restarted[..]), (3, &whole[1..]));
         assert_eq!(
             whole.iter().zip(diverged).map(|(one, other)| *one == other).collect::<Vec<_>>(),

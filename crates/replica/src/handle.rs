@@ -418,7 +418,9 @@ impl Replica {
     pub fn report_now(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Parts { raft, node, served, peers, env, .. } = &*self.parts;
-            let (raft, peers, clock) = (raft.clone(), peers.clone(), env.clock.clone());
+            let raft = raft.clone();
+            let peers = peers.clone();
+            let clock = env.clock.clone();
             let reports = Arc::clone(&served.reports);
             Reporter { raft, node: node.0, peers, reports, clock }.round().await;
         })

@@ -122,7 +122,8 @@ mod tests {
         let dir = TempDir::new().expect("a directory");
         let clock = Clock::system();
         let dying = lock(dir.path(), &clock).await.expect("nobody else");
-        let (lets_go, next) = (LOCK_WAIT_MAX / 2, lock(dir.path(), &clock));
+        let lets_go = LOCK_WAIT_MAX / 2;
+        let next = lock(dir.path(), &clock);
         let release = async {
             time::sleep(lets_go).await;
             drop(dying);
@@ -136,7 +137,8 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_life_and_refuses_to_go_on_without_its_data() {
         let dir = TempDir::new().expect("a directory");
-        let (path, node) = (dir.path(), NodeId(3));
+        let path = dir.path();
+        let node = NodeId(3);
         assert_eq!(find(path, node).ok(), Some(None));
         for made in ["log", "state"] {
             fs::create_dir(path.join(made)).expect("made");

@@ -154,7 +154,8 @@ impl Membership<'_> {
             return Err(format!("found node {} at {}, but expected node {}", met.node, member.peer, member.node));
         }
         if met.newest_format < self.version {
-            let (newest, version) = (met.newest_format, self.version);
+            let newest = met.newest_format;
+            let version = self.version;
             return Err(format!("node {} reads formats up to {newest}, but the group has {version}", member.node));
         }
         Ok(met)
@@ -183,7 +184,8 @@ impl Membership<'_> {
             return Err(MembershipError("specify at least one voter, without duplicates".into()));
         }
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (stored, group) = (&metrics.membership_config, metrics.membership_config.membership());
+        let stored = &metrics.membership_config;
+        let group = metrics.membership_config.membership();
         let succession = self.succession(stored, &ids)?;
         // A succession is valid only for the membership from which it was computed.
         let unchanged = succession

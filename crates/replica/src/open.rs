@@ -97,7 +97,9 @@ pub(crate) async fn open(
     let transfers = Arc::new(Transfers::new(env.clock.clone(), config.resources.held_entries));
     let factory = Factory { node, peers: peers.clone(), tasks: env.tasks.clone(), transfers: Arc::clone(&transfers) };
     let gate = Gate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
-    let (store_of, checkpoints_of, tasks) = (Arc::clone(&store), Arc::clone(&checkpoints), env.tasks.clone());
+    let store_of = Arc::clone(&store);
+    let checkpoints_of = Arc::clone(&checkpoints);
+    let tasks = env.tasks.clone();
     let state_machine = StateMachine { store: store_of, machine, checkpoints: checkpoints_of, tasks };
     let settings = Arc::new(settings().validate().map_err(failed("openraft's settings"))?);
     let raft = Raft::new(node, settings, factory, log.clone(), state_machine).await.map_err(failed("consensus"))?;

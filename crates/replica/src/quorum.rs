@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn one_round_without_a_majority_proves_nothing_since_this_node_may_have_stood_still() {
-        let (quorum, voters) = (Quorum::default(), [set(&[1, 2, 3])]);
+        let quorum = Quorum::default();
+        let voters = [set(&[1, 2, 3])];
         let after = |there: &[u64]| {
             quorum.answered(&voters, &set(there));
             quorum.is_lost()

@@ -123,7 +123,8 @@ impl Reporter {
     pub async fn round(&self) -> usize {
         let config = self.raft.metrics().borrow_watched().membership_config.clone();
         let others: Vec<_> = config.membership().nodes().filter(|(id, _)| **id != self.node).collect();
-        let (parts, asked) = (self.reports.parts.read().clone(), self.clock.now());
+        let parts = self.reports.parts.read().clone();
+        let asked = self.clock.now();
         let questions: Parts =
             parts.iter().map(|part| (part.call().1.to_owned(), part.question(others.len() + 1))).collect();
         let body = wire::encode(&questions).expect("text and bytes");

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn entries_of_the_last_hour_are_kept_and_no_more() {
-        let (mut kept, start) = (Retention::new(u64::MAX), Clock::system().now());
+        let mut kept = Retention::new(u64::MAX);
+        let start = Clock::system().now();
         assert_eq!(kept.spare(start), 0);
         for minute in 0..180 {
             let now = start + MINUTE * minute;

@@ -99,7 +99,8 @@ pub(crate) struct LatencyProber {
 impl LatencyProber {
     /// Runs until the replica stops.
     pub async fn run(self) {
-        let (mut appended, mut judge) = (self.log.appended_bytes(), Judge::default());
+        let mut appended = self.log.appended_bytes();
+        let mut judge = Judge::default();
         let mut skips = 0;
         while self.stop.run_until_cancelled(self.clock.pause(LATENCY_EVERY)).await.is_some() {
             let before = std::mem::replace(&mut appended, self.log.appended_bytes());
@@ -177,7 +178,8 @@ impl Judge {
         if self.slow < LATENCY_JUDGEMENTS || self.rests_until.is_some_and(|until| now < until) {
             return None;
         }
-        (self.slow, self.rests_until) = (0, Some(now + LATENCY_REST));
+        self.slow = 0;
+        self.rests_until = Some(now + LATENCY_REST);
         successor
     }
 }
@@ -232,7 +234,8 @@ mod tests {
 
     #[test]
     fn one_lost_probe_ends_the_rare_probing_of_an_idle_group() {
-        let (latencies, quick) = (Latencies::default(), Duration::from_millis(1));
+        let latencies = Latencies::default();
+        let quick = Duration::from_millis(1);
         latencies.answered(&[(2, quick), (3, quick)]);
         assert!(latencies.are_low());
         latencies.answered(&[(2, quick), (3, LATENCY_TIMEOUT)]);
@@ -284,7 +287,8 @@ mod tests {
 
     #[test]
     fn one_look_decides_nothing_and_after_a_handover_there_is_a_rest() {
-        let (mut judge, now) = (Judge::default(), Env::for_tests(1).clock.now());
+        let mut judge = Judge::default();
+        let now = Env::for_tests(1).clock.now();
         let mut looks = |successors: &[Option<u64>], now| -> Vec<Option<u64>> {
             successors.iter().map(|to| judge.decide(*to, now)).collect()
         };

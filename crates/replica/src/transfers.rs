@@ -90,7 +90,8 @@ impl Transfers {
             if hold.has_arrived {
                 let Some(&matched) = log.matched.get(&hold.target) else { return false };
                 if matched > hold.position {
-                    (hold.position, hold.progressed) = (matched, now);
+                    hold.position = matched;
+                    hold.progressed = now;
                 }
                 if matched >= log.checkpoint && matched + APPEND_ENTRIES_MAX >= log.end {
                     return false;
@@ -181,7 +182,8 @@ mod tests {
     async fn the_log_is_released_after_a_stall_or_when_disk_or_memory_runs_out() {
         let transfers = Arc::new(Transfers::new(Clock::system(), 10_000));
         for short in [LogUsage { is_disk_low: true, ..log(0) }, LogUsage { end: 10_101, ..log(0) }] {
-            let (old, newest) = (transfers.begin(2, 100), transfers.begin(3, 9_000));
+            let old = transfers.begin(2, 100);
+            let newest = transfers.begin(3, 9_000);
             assert_eq!(transfers.purge_to(&short), 8_000);
             assert!(!old.is_held() && newest.is_held());
         }

@@ -74,7 +74,8 @@ pub(crate) struct Gate {
 impl Gate {
     /// Why a command is refused; `None` if it may be proposed.
     pub fn refusal(&self, command: &[u8]) -> Option<String> {
-        let (format, version) = (self.machine.format_of(command), self.store.version());
+        let format = self.machine.format_of(command);
+        let version = self.store.version();
         if command.first() == Some(&OWN) || format == OWN {
             return Some("a command begins with its format, which is never 0".into());
         }

@@ -55,7 +55,8 @@ impl Watcher {
     /// Runs until the replica stops.
     pub async fn run(self) {
         let mut news = self.raft.metrics();
-        let (mut checkpointed, mut asked) = (0, None);
+        let mut checkpointed = 0;
+        let mut asked = None;
         let mut measured = None;
         let mut recovered = false;
         let mut kept = Retention::new(self.checkpoint_log_bytes.saturating_mul(LOG_CHECKPOINTS_KEPT));
@@ -142,7 +143,8 @@ impl Watcher {
 
     fn recovered(&self, now: &RaftMetrics<TypeConfig>) -> bool {
         let last = now.last_log_index.map_or(0, |index| index + 1);
-        let (committed, applied) = (position(now.cluster_committed.as_ref()), position(now.last_applied.as_ref()));
+        let committed = position(now.cluster_committed.as_ref());
+        let applied = position(now.last_applied.as_ref());
         has_recovered(self.tail, last, committed, applied)
     }
 

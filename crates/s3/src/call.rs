@@ -366,7 +366,8 @@ mod tests {
     #[test]
     fn the_columns_of_a_row_fit_together() {
         for call in Call::ALL {
-            let (class, name) = (call.class(), call.name());
+            let class = call.class();
+            let name = call.name();
             let changes = matches!(call.work(), Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach);
             assert_eq!(class.writes(), changes, "{name}");
             assert_eq!(class == Class::List, matches!(call.work(), Work::Page(_)), "{name}");

@@ -16,7 +16,10 @@ fn addresses(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let mut lines = text.split('\n');
     let mut line = || lines.next().unwrap_or_default();
-    let (method, host, path, query) = (line(), line(), line(), line());
+    let method = line();
+    let host = line();
+    let path = line();
+    let query = line();
     let domains = ["localhost".to_owned(), "s3.example.com".to_owned()];
     let in_host = bucket_in_api_host(without_port(host), &domains);
     let Ok(address) = Address::parse(in_host, path) else { return };

@@ -100,7 +100,8 @@ mod tests {
     async fn only_an_exact_token_is_let_through() {
         let good = format!("Bearer {}", "b".repeat(32));
         assert_eq!(status(Some(&good)).await, StatusCode::OK);
-        let (short, long) = (format!("Bearer {}", "b".repeat(31)), format!("Bearer {}", "b".repeat(33)));
+        let short = format!("Bearer {}", "b".repeat(31));
+        let long = format!("Bearer {}", "b".repeat(33));
         let basic = format!("Basic {}", "b".repeat(32));
         for bad in [None, Some(short.as_str()), Some(long.as_str()), Some(basic.as_str()), Some("Bearer ")] {
             assert_eq!(status(bad).await, StatusCode::UNAUTHORIZED, "{bad:?}");

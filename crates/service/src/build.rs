@@ -40,7 +40,8 @@ pub fn of(program: &Path) -> io::Result<String> {
 }
 
 fn named(id: &[u8]) -> String {
-    let (version, digits) = (env!("CARGO_PKG_VERSION"), hex::encode(id));
+    let version = env!("CARGO_PKG_VERSION");
+    let digits = hex::encode(id);
     match digits.get(..DIGITS).unwrap_or(&digits) {
         "" => version.into(),
         digits => format!("{version}+{digits}"),

@@ -152,7 +152,8 @@ mod tests {
             fs::write(dir.path().join(name), name).expect("writable");
             dir.path().join(name)
         };
-        let (stalled, unrelated) = (begin("0.index.1.partial"), begin("0.pack.1.partial"));
+        let stalled = begin("0.index.1.partial");
+        let unrelated = begin("0.pack.1.partial");
         exclude_rivals(&stalled, &path).expect("the name is free");
         let winner = begin("0.index.2.partial");
         exclude_rivals(&winner, &path).and_then(|()| fs::rename(&winner, &path)).expect("the name is still free");

@@ -363,7 +363,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_that_begin_at_different_moments_end_together() {
-        let (clock, ms) = (Clock::system(), Duration::from_millis);
+        let clock = Clock::system();
+        let ms = Duration::from_millis;
         let origin = clock.now();
         for (after, pause, ends) in
             [(0, 1_000, 1_000), (30, 1_000, 1_000), (400, 500, 1_000), (0, 250, 750), (0, 20, 450)]
@@ -375,7 +376,8 @@ mod tests {
 
     #[test]
     fn a_seed_repeats_itself() {
-        let (a, b) = (Rng::from_seed(7), Rng::from_seed(7));
+        let a = Rng::from_seed(7);
+        let b = Rng::from_seed(7);
         assert_eq!((a.u128(), a.below(10)), (b.u128(), b.below(10)));
     }
 
@@ -384,7 +386,8 @@ mod tests {
         let rng = Rng::from_seed(1);
         let env =
             Env::simulated(Clock::manual(Timestamp(5)), rng.clone(), SimulatedDelay::new(rng, Duration::from_secs(9)));
-        let (begun, here) = (env.clock.now(), std::thread::current().id());
+        let begun = env.clock.now();
+        let here = std::thread::current().id();
         let there = env.tasks.blocking(move || std::thread::current().id()).await.expect("done");
         assert_eq!(there, here);
         assert!(env.clock.now() > begun, "it took no time");
@@ -392,7 +395,8 @@ mod tests {
 
     #[tokio::test]
     async fn driven_work_goes_on_when_nobody_asks_and_ends_when_nobody_wants_it() {
-        let (tasks, reached) = (Tasks::default(), Arc::new(tokio::sync::Notify::new()));
+        let tasks = Tasks::default();
+        let reached = Arc::new(tokio::sync::Notify::new());
         let seen = reached.clone();
         let mut work = Box::pin(tasks.driven(async move {
             tokio::task::yield_now().await;

@@ -88,7 +88,8 @@ impl Runner {
             last_error: None,
         };
         self.jobs.lock().insert(J::NAME, new);
-        let (this, stopping) = (self.clone(), self.env.tasks.stopping());
+        let this = self.clone();
+        let stopping = self.env.tasks.stopping();
         self.env.tasks.spawn(J::NAME, async move {
             stopping.run_until_cancelled(this.repeat(job)).await;
         });
@@ -115,9 +116,12 @@ impl Runner {
 
     /// Runs one step. Returns the pause after it.
     async fn step<J: Job>(&self, job: &mut J) -> Duration {
-        let (clock, began) = (&self.env.clock, self.env.clock.now());
+        let clock = &self.env.clock;
+        let began = self.env.clock.now();
         self.note(J::NAME, |status| {
-            (status.state, status.last_step, status.next_step) = (JobState::Working, Some(clock.wall()), None);
+            status.state = JobState::Working;
+            status.last_step = Some(clock.wall());
+            status.next_step = None;
         });
         let outcome = job.step().await;
         let took = clock.now().saturating_duration_since(began);
@@ -130,16 +134,19 @@ impl Runner {
         };
         let Progress { doing, counts } = job.progress();
         self.note(J::NAME, |status| {
-            (status.state, status.next_step) = (JobState::Waiting, Some(clock.wall().plus(pause)));
+            status.state = JobState::Waiting;
+            status.next_step = Some(clock.wall().plus(pause));
             status.last_step_ms = u64::try_from(took.as_millis()).ok();
-            (status.doing, status.progress) = (doing, counts.into_iter().map(|(of, n)| (of.to_owned(), n)).collect());
+            status.doing = doing;
+            status.progress = counts.into_iter().map(|(of, n)| (of.to_owned(), n)).collect();
         });
         pause
     }
 
     /// Records a failure. Returns the pause before the next try.
     fn failed(&self, job: &'static str, error: &dyn Display) -> Duration {
-        let (at, why) = (self.env.clock.wall(), error.to_string());
+        let at = self.env.clock.wall();
+        let why = error.to_string();
         let failures = self.note(job, |status| {
             status.failures = status.failures.saturating_add(1);
             status.last_error = Some(JobFailure { at, why: why.clone() });
@@ -176,11 +183,12 @@ impl Drop for Ended<'_> {
     fn drop(&mut self) {
         let at = self.runner.env.clock.wall();
         self.runner.note(self.job, |status| {
-            (status.state, status.next_step) = (JobState::Ended, None);
+            status.state = JobState::Ended;
+            status.next_step = None;
             if std::thread::panicking() {
                 let why = "the job panicked; check the node's log, then restart the node to resume the job".to_owned();
-                (status.failures, status.last_error) =
-                    (status.failures.saturating_add(1), Some(JobFailure { at, why }));
+                status.failures = status.failures.saturating_add(1);
+                status.last_error = Some(JobFailure { at, why });
             }
         });
     }
@@ -229,7 +237,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_job_that_fails_is_listed_with_its_error_and_tries_again() {
-        let (runner, minute) = (runner(), Duration::from_secs(60));
+        let runner = runner();
+        let minute = Duration::from_secs(60);
         runner.start(Scripted([Next::Fails("the disk is gone"), Next::Waits(minute)].into()));
         tokio::task::yield_now().await;
         let status = only(&runner);

@@ -100,7 +100,8 @@ async fn serve(
     let current = store.objects.get(key).and_then(|versions| versions.last()).cloned();
     Ok(match head.method {
         Method::PUT => {
-            let (none, matches) = (header("if-none-match"), header("if-match"));
+            let none = header("if-none-match");
+            let matches = header("if-match");
             let etag = |object: &Object| object.etag.clone();
             let met = none.is_none_or(|_| current.is_none())
                 && matches.is_none_or(|tag| current.as_ref().map(etag) == Some(tag));
@@ -146,8 +147,8 @@ fn list(store: &Store, query: &str, sin: Defect) -> Response<Full<Bytes>> {
         let value = pairs.into_iter().find(|(key, _)| *key == name)?.1;
         Some(percent_encoding::percent_decode_str(value).decode_utf8_lossy().into_owned())
     };
-    let (prefix, after) =
-        (parameter("prefix").unwrap_or_default(), parameter("continuation-token").unwrap_or_default());
+    let prefix = parameter("prefix").unwrap_or_default();
+    let after = parameter("continuation-token").unwrap_or_default();
     let max = parameter("max-keys").and_then(|text| text.parse().ok()).unwrap_or(1000);
     let mut keys: Vec<&String> = store.objects.keys().filter(|key| key.starts_with(&prefix) && **key > after).collect();
     if sin == Defect::Unlist && !keys.is_empty() {

@@ -29,11 +29,13 @@ const SAMPLE_SECONDS_MAX: u64 = 600;
 
 /// Runs the test if the blueprint uses erasure coding, and adds figures and criteria that start with `coded_`.
 pub async fn run(run: &Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let (subject, blueprint) = (run.subject, &run.subject.blueprint);
+    let subject = run.subject;
+    let blueprint = &run.subject.blueprint;
     let Some(erasure) = blueprint.erasure() else { return Ok(()) };
     subject.wait_until_whole().await?;
     let size = erasure.blob_bytes_min.max(blueprint.sizes.chunk_bytes.into());
-    let (usage, capacity) = (subject.leader().await?.admin.status().await?.usage, &blueprint.capacity);
+    let usage = subject.leader().await?.admin.status().await?.usage;
+    let capacity = &blueprint.capacity;
     // The sample needs room for both its copies and its shards.
     let room = (capacity.bytes.saturating_sub(usage.bytes) / size).min(capacity.objects.saturating_sub(usage.objects));
     let count = (sample_bytes(blueprint, &run.timetable) / size).max(OBJECTS_MIN).min(room / 8).max(1);
@@ -91,7 +93,9 @@ mod tests {
     fn slow_failed_or_wrong_reads_of_coded_data_fail_certification() {
         let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid");
         let capacity = &mut blueprint.capacity;
-        (capacity.puts_per_second, capacity.gets_per_second, capacity.bytes_per_second) = (1, 3, 400);
+        capacity.puts_per_second = 1;
+        capacity.gets_per_second = 3;
+        capacity.bytes_per_second = 400;
         let missed = |bytes, error: &str| -> Vec<String> {
             let reads = Sample { bytes, seconds: 2.0, errors: [(error.to_owned(), 1)].into(), ..Sample::empty() };
             let mut trace = PhaseTrace::new(Phase::Verify, 0);

@@ -54,14 +54,17 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
         Stretch::new("az_loss", run.lasts(Phase::AzLoss), scale),
     ];
     let began = run.now_ms();
-    let (subject, view, engine) = (run.subject, &mut run.view, &run.main);
+    let subject = run.subject;
+    let view = &mut run.view;
+    let engine = &run.main;
     let loading = engine.run(&stretches, |progress| view.tick(progress));
     let (report, killed) = tokio::join!(loading, async {
         tokio::time::sleep(INTO_THE_LOAD).await;
         try_join_all(lost.iter().map(|node| subject.fault(node, &Fault::Kill))).await?;
         anyhow::Ok(clock::now())
     });
-    let (report, killed) = (report?, killed?);
+    let report = report?;
+    let killed = killed?;
     trace.events.push(Event { at_ms: since(run, killed), what: format!("AZ {} is gone", az.az) });
     trace.take(&report, began, |_| true);
     let [takeover, without] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
@@ -82,12 +85,15 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
 pub async fn failover(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let account = run.subject.account("failover").await?;
     let lasts = Duration::from_millis(run.timetable.failover_ms);
-    let (mut longest, mut wrong) = (0, 0);
+    let mut longest = 0;
+    let mut wrong = 0;
     for _ in 0..run.timetable.failovers {
         let leader = run.subject.leader().await?;
         let stretch = Stretch::new(trace.phase.name(), lasts, run.scale(run.declared()));
         let began = run.now_ms();
-        let (subject, view, engine) = (run.subject, &mut run.view, &run.main);
+        let subject = run.subject;
+        let view = &mut run.view;
+        let engine = &run.main;
         let stretches = [stretch];
         let loading = engine.run(&stretches, |progress| view.tick(progress));
         let (report, gap) = tokio::join!(loading, async {
@@ -96,7 +102,8 @@ pub async fn failover(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resu
             let killed = clock::now();
             anyhow::Ok((killed, write_gap(&account.target, &account.bucket, killed, lasts).await))
         });
-        let (report, (killed, gap)) = (report?, gap?);
+        let report = report?;
+        let (killed, gap) = gap?;
         trace.events.push(Event { at_ms: since(run, killed), what: format!("leader {} is killed", leader.id) });
         trace.take(&report, began, |_| true);
         wrong += judge::wrong(&report);
@@ -116,8 +123,11 @@ pub async fn failover(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resu
 /// The longest time between two acknowledged writes after `killed`. Measures for `lasts`, and then until a write is acknowledged, but at
 /// most for [`PROBE_DEADLINE`].
 async fn write_gap(target: &Arc<Target>, bucket: &str, killed: Instant, lasts: Duration) -> Duration {
-    let (end, patience) = (killed + lasts, killed + PROBE_DEADLINE);
-    let (mut last, mut longest, mut version) = (killed, Duration::ZERO, 0_u64);
+    let end = killed + lasts;
+    let patience = killed + PROBE_DEADLINE;
+    let mut last = killed;
+    let mut longest = Duration::ZERO;
+    let mut version = 0_u64;
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PROBE_TIMEOUT);
     loop {
         version += 1;
@@ -150,7 +160,8 @@ pub async fn slow_disk(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Res
     let handover = leads.then(|| Stretch::new("slow_disk_takeover", HANDOVER, scale));
     let stretches: Vec<Stretch> =
         handover.into_iter().chain([Stretch::new("slow_disk", run.lasts(Phase::SlowDisk), scale)]).collect();
-    let (began, view) = (run.now_ms(), &mut run.view);
+    let began = run.now_ms();
+    let view = &mut run.view;
     let loaded = run.main.run(&stretches, |progress| view.tick(progress)).await;
     run.subject.fault(&slow, &Fault::Mend).await?;
     run.event(trace, format!("node {} flushes as before", slow.id));

@@ -133,7 +133,9 @@ fn object(number: u64) -> (String, Content) {
 /// The number of objects in a listing, and of those with wrong bytes or none, among some that are spread over all.
 async fn check(account: &Made, objects: u64) -> anyhow::Result<(u64, u64)> {
     let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
-    let (query, mut listed, mut token) = (ListQuery { bucket: &account.bucket, ..ListQuery::default() }, 0, None);
+    let query = ListQuery { bucket: &account.bucket, ..ListQuery::default() };
+    let mut listed = 0;
+    let mut token = None;
     loop {
         let page = session.list_page(&query, token.as_deref()).await.required("listing the full cell")?;
         listed += page.objects.len() as u64;

@@ -40,8 +40,9 @@ pub async fn run(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()
         what: format!("an account with a limit of {limit} writes/s sends ten times as many"),
     });
     let [calm, noise] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
-    let (alone, beside, noisy) =
-        (judge::figures(calm, QUIET), judge::figures(noise, QUIET), judge::figures(noise, NOISY));
+    let alone = judge::figures(calm, QUIET);
+    let beside = judge::figures(noise, QUIET);
+    let noisy = judge::figures(noise, NOISY);
     let seconds = lasts.as_secs_f64();
     trace.criteria.extend(judged(&run.subject.blueprint, [&alone, &beside, &noisy], limit, seconds));
     trace.figures = all(&alone, beside, &noisy);
@@ -84,7 +85,8 @@ fn served(quiet: &Figures, seconds: f64) -> [Criterion; 2] {
 
 /// Criteria: the quiet accounts' p99 may grow by the blueprint's factor or up to the objective, and the noisy one gets at most its limit.
 fn judged(blueprint: &Blueprint, [alone, beside, noisy]: [&Figures; 3], limit: u64, seconds: f64) -> Vec<Criterion> {
-    let (slo, percent) = (&blueprint.slo, blueprint.certification.neighbour_percent);
+    let slo = &blueprint.slo;
+    let percent = blueprint.certification.neighbour_percent;
     let mut criteria = vec![judge::nothing_failed(Phase::Isolation, beside)];
     for (name, objective) in [("put_p99_us", slo.put_p99_ms), ("get_p99_us", slo.get_p99_ms)] {
         let (Some(before), Some(with)) = (alone.get(name), beside.get(name)) else { continue };

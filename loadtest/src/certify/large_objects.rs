@@ -62,15 +62,18 @@ impl LargeObjects {
         });
         changing.await?;
         let began = clock::now();
-        let (mut progress, mut progressed_at) = (0, began);
+        let mut progress = 0;
+        let mut progressed_at = began;
         loop {
-            let (coded, now) = (subject.bytes_with_shards().await?.saturating_sub(before), clock::now());
+            let coded = subject.bytes_with_shards().await?.saturating_sub(before);
+            let now = clock::now();
             // The total may include other objects, so none may be overdue either.
             if coded >= self.bytes() && subject.coding().await?.overdue_seconds == 0 {
                 return Ok(());
             }
             if coded > progress {
-                (progress, progressed_at) = (coded, now);
+                progress = coded;
+                progressed_at = now;
             }
             anyhow::ensure!(
                 now - progressed_at < STALL_TIMEOUT && now - began < CODING_TIMEOUT,

@@ -56,7 +56,9 @@ pub async fn ramp(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<(
     let quick = run.profile == Profile::Quick;
     let (steps, step) = if quick { (STEPS_QUICK, STEP_QUICK) } else { (STEPS, STEP) };
     let lasts = run.lasts(Phase::Ramp) / steps;
-    let (mut offered, mut knee, mut wrong) = (run.declared(), 0.0_f64, 0);
+    let mut offered = run.declared();
+    let mut knee = 0.0_f64;
+    let mut wrong = 0;
     for _ in 0..steps {
         let report = run.load(trace, offered, lasts).await?;
         let seen = judge::figures(only(&report.phases)?, TENANTS);
@@ -125,8 +127,10 @@ async fn copies_missing(run: &Run<'_>) -> anyhow::Result<u64> {
 
 /// Overloads the cell by the blueprint's factor, then at once lowers the load below the declared one and measures the recovery.
 pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut PhaseTrace) -> anyhow::Result<()> {
-    let (certification, declared) = (run.subject.blueprint.certification, run.declared());
-    let (over, after) = (run.lasts(Phase::Overload), run.lasts(Phase::Recovery));
+    let certification = run.subject.blueprint.certification;
+    let declared = run.declared();
+    let over = run.lasts(Phase::Overload);
+    let after = run.lasts(Phase::Recovery);
     let percent = |percent: u64| percent as f64 / 100.0;
     let stretch =
         |phase: Phase, lasts: Duration, per_second: f64| Stretch::new(phase.name(), lasts, run.scale(per_second));
@@ -142,7 +146,8 @@ pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut 
     let over_ms = u64::try_from(over.as_millis()).unwrap_or(u64::MAX);
     trace.take(&report, began, |number| number == 0);
     recovery.take(&report, began, |number| number == 1);
-    (recovery.began_ms, recovery.lasted_ms) = (began + over_ms, u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
+    recovery.began_ms = began + over_ms;
+    recovery.lasted_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
     let [overloaded, recovered] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
 
     trace.figures = judge::figures(overloaded, TENANTS);
@@ -180,7 +185,8 @@ pub async fn background(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Re
     trace.figures = judge::figures(only(&report.phases)?, "churning");
     let storage = run.subject.storage().await?;
     let sum = |of: fn(&bulkhead_model::api::cell::NodeStorage) -> u64| storage.iter().map(of).sum::<u64>();
-    let (freed, read) = (sum(|node| node.freed_chunks), sum(|node| node.scrub.read));
+    let freed = sum(|node| node.freed_chunks);
+    let read = sum(|node| node.scrub.read);
     trace.figures.insert("freed_chunks".into(), freed);
     trace.figures.insert("scrubbed_chunks".into(), read);
     trace.figures.insert("compacted_extents".into(), sum(|node| node.trash.removed_extents + node.trash.extents));

@@ -68,7 +68,9 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
     let group = &mut workload.groups[0];
     workload.name = "churn".into();
     group.name = "churning".into();
-    (group.accounts, group.keys, group.popularity) = (1, keys, Popularity::Uniform);
+    group.accounts = 1;
+    group.keys = keys;
+    group.popularity = Popularity::Uniform;
     group.rate = capacity.requests_per_second() as f64;
     group.connections = CONNECTIONS * ACCOUNTS as u16;
     group.operations = vec![
@@ -95,7 +97,9 @@ pub fn on_every_disk(blueprint: &Blueprint, profile: Profile) -> Workload {
     let room = (blueprint.capacity.bytes / size).min(blueprint.capacity.objects) / 20;
     let mut workload = declared(blueprint, &Timetable::QUICK);
     let group = &mut workload.groups[0];
-    (group.accounts, group.keys, group.sizes) = (1, wanted.min(room).max(1) as u32, Sizes::Fixed(Size(size)));
+    group.accounts = 1;
+    group.keys = wanted.min(room).max(1) as u32;
+    group.sizes = Sizes::Fixed(Size(size));
     workload
 }
 
@@ -137,8 +141,12 @@ pub fn crowded(blueprint: &Blueprint, per_second: f64) -> Workload {
     let quiet = workload.groups[0].clone();
     let greedy = &mut workload.groups[1];
     workload.name = "crowded".into();
-    (greedy.name, greedy.rate, greedy.connections) = ("greedy".into(), per_second, CROWD_MAX);
-    (greedy.keys, greedy.sizes, greedy.operations) = (CROWD_MAX.into(), quiet.sizes, quiet.operations);
+    greedy.name = "greedy".into();
+    greedy.rate = per_second;
+    greedy.connections = CROWD_MAX;
+    greedy.keys = CROWD_MAX.into();
+    greedy.sizes = quiet.sizes;
+    greedy.operations = quiet.operations;
     workload
 }
 

@@ -40,7 +40,8 @@ impl CellUnderTest {
         let (chunks_before, bytes_before) = self.repaired().await?;
         let began = clock::now();
         self.fault(node, &Fault::LoseDisk { path: path.into() }).await?;
-        let (stretches, is_over) = ([Stretch::new("disk_loss", REPAIR_TIMEOUT, scale)], Cell::new(false));
+        let stretches = [Stretch::new("disk_loss", REPAIR_TIMEOUT, scale)];
+        let is_over = Cell::new(false);
         let loading = load.run(&stretches, |progress| {
             if is_over.get() {
                 progress.stop();
@@ -53,7 +54,8 @@ impl CellUnderTest {
             anyhow::Ok((clock::now() - began, self.repaired().await?))
         });
         let (took, (chunks, bytes)) = repaired.with_context(|| format!("repairing disk {path} of node {}", node.id))?;
-        let (chunks, bytes) = (chunks.saturating_sub(chunks_before), bytes.saturating_sub(bytes_before));
+        let chunks = chunks.saturating_sub(chunks_before);
+        let bytes = bytes.saturating_sub(bytes_before);
         Ok(Rebuild { chunks, bytes, took, load: load? })
     }
 
@@ -76,11 +78,14 @@ impl CellUnderTest {
 
     async fn wait_for_redundancy(&self) -> anyhow::Result<()> {
         let began = clock::now();
-        let (mut progress, mut progressed_at) = (None, began);
+        let mut progress = None;
+        let mut progressed_at = began;
         while let Some(node) = self.incomplete_node().await? {
-            let (repaired, now) = (Some(self.repaired().await?), clock::now());
+            let repaired = Some(self.repaired().await?);
+            let now = clock::now();
             if repaired != progress {
-                (progress, progressed_at) = (repaired, now);
+                progress = repaired;
+                progressed_at = now;
             }
             let is_in_time = now - progressed_at < STALL_TIMEOUT && now - began < REPAIR_TIMEOUT;
             anyhow::ensure!(is_in_time, "node {} still lacks chunks after {} s", node.id, (now - began).as_secs());

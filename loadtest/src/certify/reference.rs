@@ -84,7 +84,8 @@ async fn both(
         pids: Vec::new(),
         data: None,
     };
-    let (a, b) = (side(subject, &a), side(other, &b));
+    let a = side(subject, &a);
+    let b = side(other, &b);
     let band = subject.blueprint.certification.band_percent;
     for (case, name) in CASES {
         let compared = compare::compare(case, [&a, &b], windows).await?;
@@ -96,7 +97,8 @@ async fn both(
         for (what, value) in figures {
             trace.figures.insert(format!("{name}_{what}_permille"), permille(value));
         }
-        let (what, found) = (format!("{name}_ratio_permille"), permille(ratio.ratio));
+        let what = format!("{name}_ratio_permille");
+        let found = permille(ratio.ratio);
         trace.require(&what, found, Threshold::AtLeast(1_000 - band * 10));
         trace.require(&what, found, Threshold::AtMost(1_000 + band * 10));
     }

@@ -46,10 +46,13 @@ impl<'a> Run<'a> {
     /// When the cell refuses an account or an object.
     pub async fn prepare(subject: &'a CellUnderTest, profile: Profile, view: View, seed: u64) -> anyhow::Result<Self> {
         let timetable = *subject.blueprint.certification.timetable(profile);
-        let (began, workload) = (clock::now(), mix::declared(&subject.blueprint, &timetable));
+        let began = clock::now();
+        let workload = mix::declared(&subject.blueprint, &timetable);
         let (main, _) = engine(subject, workload, &timetable, seed).await?;
         let knee = subject.blueprint.capacity.requests_per_second() as f64;
-        let (phases, filling, others) = (Vec::new(), Duration::ZERO, Vec::new());
+        let phases = Vec::new();
+        let filling = Duration::ZERO;
+        let others = Vec::new();
         Ok(Self { subject, profile, timetable, began, view, phases, main, knee, filling, others })
     }
 

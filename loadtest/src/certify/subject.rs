@@ -118,7 +118,8 @@ impl CellUnderTest {
     pub async fn elsewhere(at: &Elsewhere) -> anyhow::Result<Self> {
         let read =
             |file: &PathBuf| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
-        let (token, blueprint) = (read(&at.admin_token_file)?, Blueprint::parse(&read(&at.blueprint)?)?);
+        let token = read(&at.admin_token_file)?;
+        let blueprint = Blueprint::parse(&read(&at.blueprint)?)?;
         let tls = at.tls.as_ref().map(Tls::open).transpose()?;
         let places = at.nodes.iter().map(|(s3, admin)| (*s3, *admin, None)).collect();
         Self::of(&at.cell, blueprint, places, (&token, tls), None).await
@@ -131,12 +132,14 @@ impl CellUnderTest {
         (token, tls): (&str, Option<Tls>),
         cluster: Option<Cluster>,
     ) -> anyhow::Result<Self> {
-        let (mut nodes, mut build) = (Vec::new(), None);
+        let mut nodes = Vec::new();
+        let mut build = None;
         for (s3, admin, name) in places {
             let admin = Admin::new(admin, bulkhead_model::text::without_bom(token), tls.clone());
             let status = admin.status().await?;
             anyhow::ensure!(status.cell == *cell, "{} is a node of cell {}, not of {cell}", admin.address, status.cell);
-            let (hash, declared) = (&status.blueprint_hash, blueprint.hash());
+            let hash = &status.blueprint_hash;
+            let declared = blueprint.hash();
             anyhow::ensure!(
                 *hash == declared,
                 "node {} was stamped from blueprint {hash}, not from {declared}",

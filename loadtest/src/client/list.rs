@@ -103,8 +103,13 @@ fn parse(body: &[u8]) -> Outcome<Page> {
 /// Parses event by event, which is fast: a page has a thousand objects, and the load test's own time counts as latency of the service.
 fn read(body: &[u8]) -> anyhow::Result<Page> {
     let mut reader = Reader::from_str(std::str::from_utf8(body)?);
-    let (mut page, mut is_truncated, mut text) = (Page::default(), None, String::new());
-    let (mut key, mut size, mut etag, mut prefix) = (None, None, None, None);
+    let mut page = Page::default();
+    let mut is_truncated = None;
+    let mut text = String::new();
+    let mut key = None;
+    let mut size = None;
+    let mut etag = None;
+    let mut prefix = None;
     loop {
         match reader.read_event()? {
             Event::Start(_) => text.clear(),

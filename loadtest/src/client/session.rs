@@ -78,7 +78,8 @@ impl Target {
 
     /// The same account at another address.
     pub fn at(&self, address: SocketAddr) -> Self {
-        let (others, host) = (Arc::default(), address.to_string());
+        let others = Arc::default();
+        let host = address.to_string();
         Self { address, others, host, ..self.clone() }
     }
 
@@ -159,7 +160,8 @@ struct ErrorDocument {
 impl Session {
     /// A session that signs bodies according to `hash`, with a time-out of [`REQUEST_TIMEOUT`].
     pub fn new(target: Arc<Target>, hash: PayloadHash) -> Self {
-        let (road, signing) = (Road::Network, SigningKey::default());
+        let road = Road::Network;
+        let signing = SigningKey::default();
         let turn = SESSIONS.fetch_add(1, Ordering::Relaxed);
         Self { target, road, connection: None, signing, hash, timeout: REQUEST_TIMEOUT, turn }
     }
@@ -291,7 +293,8 @@ async fn refusal(answer: Answer) -> Outcome<Answer> {
     let retry_after = answer.header("retry-after").and_then(|seconds| seconds.parse().ok());
     let not_executed = answer.header(headers::NOT_EXECUTED).is_some();
     if status == StatusCode::NOT_MODIFIED {
-        let (code, message) = ("NotModified".into(), String::new());
+        let code = "NotModified".into();
+        let message = String::new();
         return Outcome::Refused(Refusal { status: 304, code, message, retry_after: None, not_executed: true });
     }
     answer

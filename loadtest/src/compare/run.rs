@@ -127,7 +127,8 @@ async fn delete_all(side: &Side, case: Case, clients: usize, keys: u64) -> anyho
     let begun = clock::now();
     let mut deleting = JoinSet::new();
     for _ in 0..clients {
-        let (next, mut client) = (next.clone(), Client::new(side, case, 0));
+        let next = next.clone();
+        let mut client = Client::new(side, case, 0);
         deleting.spawn(async move {
             let mut sample = Sample::empty();
             loop {

@@ -69,7 +69,8 @@ fn drift(rates: &[f64]) -> f64 {
     if half == 0 {
         return 0.0;
     }
-    let (early, late) = (mean(&rates[..half]), mean(&rates[rates.len() - half..]));
+    let early = mean(&rates[..half]);
+    let late = mean(&rates[rates.len() - half..]);
     (late / early - 1.0).abs()
 }
 

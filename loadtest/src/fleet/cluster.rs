@@ -202,7 +202,8 @@ impl Cluster {
     /// # Errors
     /// When the command fails, or the replacement takes longer than `patience`.
     pub async fn replace(&self, cell: &CellId, node: NodeId, patience: Duration) -> anyhow::Result<()> {
-        let (node, wait) = (node.to_string(), patience.as_secs().to_string());
+        let node = node.to_string();
+        let wait = patience.as_secs().to_string();
         let arguments = ["node", "replace", "--cell", cell.as_str(), "--node", &node, "--wait", &wait, "--json"];
         let text = self.command_within(patience + COMMAND_TIMEOUT, &arguments, &[]).await?;
         let cell: Cell =
@@ -217,7 +218,8 @@ impl Cluster {
     /// When the command fails or answers something else.
     pub async fn create_account(&self, name: &str) -> anyhow::Result<bulkhead_api::CreatedAccount> {
         let email = format!("{name}@example.com");
-        let (who, quota) = (["--name", name, "--email", &email], ["--bytes", "none", "--objects", "none"]);
+        let who = ["--name", name, "--email", &email];
+        let quota = ["--bytes", "none", "--objects", "none"];
         let text = self.command(&[&["account", "create", "--json"][..], &who[..], &quota[..]].concat()).await?;
         serde_json::from_str(&text).context("`bulkhead account create --json` printed something else")
     }

@@ -153,7 +153,8 @@ impl Plot<'_> {
 
     fn draw_bands(&self, svg: &mut String, scale: &Scale) {
         for (number, band) in self.bands.iter().enumerate() {
-            let (from, to) = (scale.x(band.from), scale.x(band.to));
+            let from = scale.x(band.from);
+            let to = scale.x(band.to);
             let class = if number % 2 == 0 { "band" } else { "band odd" };
             put(
                 svg,
@@ -167,9 +168,11 @@ impl Plot<'_> {
         }
         // Names are drawn after all bands, so that no band covers them, and only where they fit.
         for band in &self.bands {
-            let (from, to) = (scale.x(band.from), scale.x(band.to));
+            let from = scale.x(band.from);
+            let to = scale.x(band.to);
             if to - from > 6.2 * band.name.len() as f64 {
-                let (x, name) = ((from + to) / 2.0, escape(&band.name));
+                let x = (from + to) / 2.0;
+                let name = escape(&band.name);
                 put(svg, format_args!("<text x=\"{x:.1}\" y=\"{:.1}\" class=\"name\">{name}</text>\n", TOP + 11.0));
             }
         }
@@ -291,7 +294,8 @@ fn draw_series(svg: &mut String, scale: &Scale, series: &Series<'_>) {
 /// Round tick values for a range.
 fn ticks((from, to): (f64, f64), logarithmic: bool) -> Vec<f64> {
     if logarithmic {
-        let (low, high) = (from.log10().round() as i32, to.log10().round() as i32);
+        let low = from.log10().round() as i32;
+        let high = to.log10().round() as i32;
         return (low..=high).map(|power| 10_f64.powi(power)).collect();
     }
     let rough = ((to - from) / TICKS).max(f64::MIN_POSITIVE);

@@ -144,7 +144,9 @@ fn highlight(phase: &PhaseTrace) -> String {
         Phase::Background => format!("{} chunks freed", figure("freed_chunks")),
         Phase::Full => {
             let beyond = format!("{} objects beyond", figure("objects_taken_beyond") + figure("bytes_taken_beyond"));
-            let (real, took, limit) = (figure("real_objects"), seconds("filling_ms"), seconds("filling_limit_ms"));
+            let real = figure("real_objects");
+            let took = seconds("filling_ms");
+            let limit = seconds("filling_limit_ms");
             if real == 0 {
                 return beyond;
             }
@@ -283,7 +285,8 @@ fn knee(phases: &[PhaseTrace]) -> String {
     let points = |of: fn(&crate::certify::Step) -> f64| -> Vec<(f64, f64)> {
         ramp.steps.iter().map(|step| (step.offered_per_second, of(step))).collect()
     };
-    let (done, p99) = (points(|step| step.done_per_second), points(|step| step.p99_ms));
+    let done = points(|step| step.done_per_second);
+    let p99 = points(|step| step.p99_ms);
     let offered = points(|step| step.offered_per_second);
     let series = |name, class, points, dots| Series { name, class, points, dots, gap: f64::INFINITY };
     let kept: Vec<f64> = ramp.steps.iter().filter(|step| step.kept_up).map(|step| step.offered_per_second).collect();

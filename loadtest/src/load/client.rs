@@ -136,10 +136,12 @@ impl Client {
     }
 
     async fn get(&mut self, key: u32) -> End {
-        let (name, reading) = (Keys::name(key), self.tenant.keys.begin_read(key));
+        let name = Keys::name(key);
+        let reading = self.tenant.keys.begin_read(key);
         match self.session.get(&self.tenant.bucket, &name).await {
             Outcome::Ok(download) => {
-                let (version, length) = (download.version.unwrap_or(0), download.length);
+                let version = download.version.unwrap_or(0);
+                let length = download.length;
                 let content = self.content(&name, version);
                 match download.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
@@ -155,7 +157,8 @@ impl Client {
     }
 
     async fn get_range(&mut self, key: u32, dice: u64) -> End {
-        let (name, reading) = (Keys::name(key), self.tenant.keys.begin_read(key));
+        let name = Keys::name(key);
+        let reading = self.tenant.keys.begin_read(key);
         let Some(version) = reading.version() else { return self.get(key).await };
         let length = self.content(&name, version).len();
         let from = dice % length.max(1) * 9 / 10;
@@ -178,7 +181,8 @@ impl Client {
     }
 
     async fn head(&mut self, key: u32) -> End {
-        let (name, reading) = (Keys::name(key), self.tenant.keys.begin_read(key));
+        let name = Keys::name(key);
+        let reading = self.tenant.keys.begin_read(key);
         match self.session.head(&self.tenant.bucket, &name).await {
             Outcome::Ok(Download { version, length, .. }) => {
                 let version = version.unwrap_or(0);

@@ -182,14 +182,16 @@ impl Engine {
             }
         }
         let stop = StopOnDrop(Arc::default());
-        let (begin, cpu) = (clock::now(), own_cpu());
+        let begin = clock::now();
+        let cpu = own_cpu();
         let mut handing = self.hand_out(phases, &queues, begin, &stop);
         let mut ticks = tokio::time::interval(self.tick);
         let found = loop {
             tokio::select! {
                 found = &mut handing => break found?,
                 _ = ticks.tick() => {
-                    let (elapsed, tick) = (begin.elapsed(), self.tick);
+                    let elapsed = begin.elapsed();
+                    let tick = self.tick;
                     each_second(&Progress { phases, recorders: &recorders, elapsed, tick, stop: &stop.0 });
                 }
             }
@@ -222,10 +224,13 @@ impl Engine {
         begin: Instant,
         stop: &StopOnDrop,
     ) -> tokio::task::JoinHandle<Lateness> {
-        let (groups, phases, stop) = (self.workload.groups.clone(), phases.to_vec(), stop.0.clone());
+        let groups = self.workload.groups.clone();
+        let phases = phases.to_vec();
+        let stop = stop.0.clone();
         let accounts: Vec<_> =
             self.tenants.iter().zip(queues).map(|(tenant, queue)| (tenant.number, queue.clone())).collect();
-        let (seed, tick) = (self.seed, self.tick);
+        let seed = self.seed;
+        let tick = self.tick;
         tokio::task::spawn_blocking(move || {
             Scheduler::new(&groups, &phases, accounts.into_iter(), seed, tick).run(begin, &stop)
         })
@@ -301,7 +306,8 @@ async fn all_end(clients: &mut JoinSet<()>) -> anyhow::Result<()> {
 }
 
 fn seconds(recorders: &[Arc<Recorder>], which: &impl RangeBounds<u32>) -> Vec<SecondResult> {
-    let (mut rows, mut merged) = (BTreeMap::new(), BTreeMap::new());
+    let mut rows = BTreeMap::new();
+    let mut merged = BTreeMap::new();
     recorders.iter().for_each(|recorder| recorder.seconds(which, &mut rows, &mut merged));
     for (second, latency) in merged {
         if let Some(row) = rows.get_mut(&second) {
@@ -340,7 +346,8 @@ impl Progress<'_> {
 
     /// The name of the current phase, and the time until the run ends.
     pub fn phase(&self) -> (&str, Duration) {
-        let (mut end, mut name) = (Duration::ZERO, "");
+        let mut end = Duration::ZERO;
+        let mut name = "";
         for phase in self.phases {
             if self.elapsed >= end {
                 name = &phase.name;

@@ -20,7 +20,8 @@ pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
     let next = Arc::new(AtomicU32::new(0));
     let mut writers = JoinSet::new();
     for _ in 0..FILL_CONNECTIONS.min(tenant.keys.count()) {
-        let (tenant, next) = (tenant.clone(), next.clone());
+        let tenant = tenant.clone();
+        let next = next.clone();
         writers.spawn(async move {
             let mut session = Session::new(tenant.target.clone(), PayloadHash::Unsigned);
             loop {

@@ -233,7 +233,8 @@ mod tests {
         assert!((result.total.per_second - 1.0).abs() < 1e-9);
         assert_eq!(recorder.phase(0, took, 0).total.done, 0);
         assert_eq!(recorder.wrong().len(), 1);
-        let (mut seconds, mut merged) = (BTreeMap::new(), BTreeMap::new());
+        let mut seconds = BTreeMap::new();
+        let mut merged = BTreeMap::new();
         recorder.seconds(&(..=2), &mut seconds, &mut merged);
         assert!(seconds.is_empty());
         recorder.seconds(&(..), &mut seconds, &mut merged);

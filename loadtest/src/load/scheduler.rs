@@ -235,7 +235,8 @@ mod tests {
         let group = &workload.groups[0];
         let phases = [phase(50, 1.0), phase(10, 0.0), phase(50, 2.0)];
         let mut rng = StdRng::seed_from_u64(4);
-        let (mut at, mut counts) = (Duration::ZERO, [0_u32; 3]);
+        let mut at = Duration::ZERO;
+        let mut counts = [0_u32; 3];
         while let Some(next) = following(group, &phases, at, &mut rng) {
             assert!(next > at);
             counts[phase_at(&phases, next).expect("within the run").0] += 1;
@@ -251,7 +252,8 @@ mod tests {
     async fn requests_are_handed_over_when_they_are_due_and_the_queue_ends_with_the_run() {
         let mut workload = Workload::known("small").expect("it comes along");
         workload.groups[0].rate = 500.0;
-        let (queue, begin) = (Arc::new(Queue::new()), clock::now());
+        let queue = Arc::new(Queue::new());
+        let begin = clock::now();
         let handing = queue.clone();
         let thread = std::thread::spawn(move || {
             let phases = [Phase::new("only", Duration::from_millis(200), 1.0)];

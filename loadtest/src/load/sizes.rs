@@ -65,7 +65,8 @@ impl Sizes {
         match self {
             Self::Fixed(size) => size.0,
             Self::LogUniform(from, to) => {
-                let (low, high) = ((from.0 as f64).ln(), (to.0 as f64).ln());
+                let low = (from.0 as f64).ln();
+                let high = (to.0 as f64).ln();
                 ((low + (high - low) * place).exp().round() as u64).clamp(from.0, to.0)
             }
             Self::Histogram(parts) => {

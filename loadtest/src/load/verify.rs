@@ -99,7 +99,8 @@ enum Read {
 }
 
 async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> Read {
-    let (name, deadline) = (Keys::name(key), clock::now() + VERIFY_TIMEOUT);
+    let name = Keys::name(key);
+    let deadline = clock::now() + VERIFY_TIMEOUT;
     loop {
         let reading = tenant.keys.begin_read(key);
         let why = match session.get(&tenant.bucket, &name).await {

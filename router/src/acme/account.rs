@@ -43,7 +43,8 @@ impl AccountKeys {
             EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.secret_pkcs8_der(), &SystemRandom::new());
         let pair = pair.ok().with_context(|| format!("{file} does not contain a P-256 key"))?;
         let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         let jwk = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
         Ok(Self { pkcs8, pair, jwk, external: config.external_account.as_ref().map(external_key).transpose()? })
     }
@@ -63,7 +64,8 @@ impl AccountKeys {
     pub fn bind(&self, url: &str, request: &[u8]) -> anyhow::Result<Vec<u8>> {
         let Some((id, key)) = &self.external else { return Ok(request.to_vec()) };
         let header = serde_json::to_vec(&BTreeMap::from([("alg", "HS256"), ("kid", id.as_str()), ("url", url)]))?;
-        let (protected, payload) = (URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(&self.jwk));
+        let protected = URL_SAFE_NO_PAD.encode(header);
+        let payload = URL_SAFE_NO_PAD.encode(&self.jwk);
         let signature = URL_SAFE_NO_PAD.encode(hmac::sign(key, format!("{protected}.{payload}").as_bytes()));
         let binding = serde_json::to_value(Jws { protected, payload, signature })?;
 

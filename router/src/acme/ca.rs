@@ -80,12 +80,14 @@ impl Ca {
                 challenge.context("the CA does not offer an http-01 challenge")?.set_ready().await?;
             }
         }
-        let (polls, names) = (RetryPolicy::new().timeout(ACME_TIMEOUT), &self.config.names);
+        let polls = RetryPolicy::new().timeout(ACME_TIMEOUT);
+        let names = &self.config.names;
         let failed =
             || format!("validation failed; port 80 of {} must be routed to s3_tls.acme.listen", names.join(", "));
         let status = order.poll_ready(&polls).await.with_context(failed)?;
         ensure!(status == OrderStatus::Ready, failed());
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(names.clone())?);
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::new(names.clone())?;
         params.distinguished_name = DistinguishedName::new();
         order.finalize_csr(params.serialize_request(&key)?.der()).await?;
         let chain = order.poll_certificate(&polls).await?;
@@ -113,7 +115,8 @@ impl Ca {
     /// Returns the renewal time that the CA suggests, if the CA supports ARI, and when to ask again.
     pub async fn suggestion(&self, issued: &Issued) -> anyhow::Result<(Option<Timestamp>, Timestamp)> {
         let now = self.env.clock.machine();
-        let (soonest, latest) = (now.plus(ACME_ARI_PAUSE_MIN), now.plus(ACME_ARI_PAUSE_MAX));
+        let soonest = now.plus(ACME_ARI_PAUSE_MIN);
+        let latest = now.plus(ACME_ARI_PAUSE_MAX);
         let Some((url, id)) = self.directory().await?.renewal_info.zip(identifier(issued)) else {
             return Ok((None, latest));
         };

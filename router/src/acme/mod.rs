@@ -72,7 +72,9 @@ impl Acme {
         let keys = Arc::new(AccountKeys::read(config)?);
         let shared = Shared::new(config, &keys, control_plane, fleet);
         let (saved, state) = Saved::open(config, &shared.id, data, env.clock.machine())?;
-        let (config, suggestion, logged) = (Arc::new(config.clone()), Suggestion::default(), Backoff::default());
+        let config = Arc::new(config.clone());
+        let suggestion = Suggestion::default();
+        let logged = Backoff::default();
         Ok(Self { env, config, keys, shared, saved, state, suggestion, alone_since: None, logged })
     }
 
@@ -89,7 +91,8 @@ impl Acme {
     pub async fn run(mut self) {
         let stopping = self.env.tasks.stopping();
         let follow = async {
-            let (mut retry, mut retry_at) = (ACME_RETRY, self.env.clock.now());
+            let mut retry = ACME_RETRY;
+            let mut retry_at = self.env.clock.now();
             while !stopping.is_cancelled() {
                 let is_shared = self.sync().await;
                 self.ask_for_suggestion().await;
@@ -102,7 +105,8 @@ impl Acme {
                     && let Err(error) = self.renew().await
                 {
                     tracing::error!(error = format!("{error:#}"), ?retry, "this router cannot order a certificate");
-                    (retry_at, retry) = (self.env.clock.now() + retry, (retry * 2).min(ACME_RETRY_MAX));
+                    retry_at = self.env.clock.now() + retry;
+                    retry = (retry * 2).min(ACME_RETRY_MAX);
                 }
                 stopping.run_until_cancelled(self.env.clock.pause(ACME_POLL)).await;
             }
@@ -137,7 +141,8 @@ impl Acme {
     }
 
     async fn save(&self) -> anyhow::Result<()> {
-        let (saved, state) = (self.saved.clone(), self.state.clone());
+        let saved = self.saved.clone();
+        let state = self.state.clone();
         self.env.tasks.blocking(move || saved.save(&state)).await?
     }
 

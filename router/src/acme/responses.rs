@@ -32,7 +32,8 @@ struct Window {
 pub fn suggested_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
     let info: RenewalInfo = serde_json::from_slice(body).context("the renewal information is malformed")?;
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).map(|time| Timestamp::from(SystemTime::from(time)));
-    let (start, end) = (parse(&info.suggested_window.start)?, parse(&info.suggested_window.end)?);
+    let start = parse(&info.suggested_window.start)?;
+    let end = parse(&info.suggested_window.end)?;
     ensure!(start < end, "the suggested renewal window is empty");
     let random = u64::from_be_bytes(Sha256::digest(serial)[..8].try_into()?);
     Ok(Timestamp(start.0 + random % (end.0 - start.0)))

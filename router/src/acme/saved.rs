@@ -52,7 +52,8 @@ impl Saved {
             None if state.issued.is_some() => saved.save(&state)?,
             None => {
                 directory::make(data)?;
-                let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(config.names.clone())?);
+                let key = KeyPair::generate()?;
+                let mut params = CertificateParams::new(config.names.clone())?;
                 params.not_after = SystemTime::from(now.plus(ACME_STAND_IN)).into();
                 write(
                     &saved.pem,

@@ -71,7 +71,8 @@ impl Shared {
     }
 
     fn seal(&self, state: &State, rng: &Rng) -> anyhow::Result<String> {
-        let (mut nonce, mut bytes) = ([0; NONCE_LEN], serde_json::to_vec(state)?);
+        let mut nonce = [0; NONCE_LEN];
+        let mut bytes = serde_json::to_vec(state)?;
         rng.fill(&mut nonce);
         let sealed = self.key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
         sealed.ok().context("the ACME state cannot be encrypted")?;

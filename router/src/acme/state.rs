@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn no_hour_has_five_failed_orders_even_if_routers_crash() {
         for crashes in [false, true] {
-            let (mut state, mut orders) = (State::default(), Vec::new());
+            let mut state = State::default();
+            let mut orders = Vec::new();
             for now in (0..day(2).0).step_by(1_000).map(Timestamp) {
                 if state.is_due(None, now) {
                     orders.push(now.seconds());

@@ -87,7 +87,8 @@ fn endpoint_lookup(config: &Config, wire: &Wire) -> Result<EndpointLookup, Start
     let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), wire.client());
     let control_plane = Endpoints::new(client, &config.control_plane);
     Ok(Box::new(move |account, timeout| {
-        let (control_plane, path) = (control_plane.clone(), format!("/v1/accounts/{account}/endpoints"));
+        let control_plane = control_plane.clone();
+        let path = format!("/v1/accounts/{account}/endpoints");
         Box::pin(async move { control_plane.repeatable(Method::GET, &path, None::<&()>, timeout).await })
     }))
 }

@@ -58,13 +58,15 @@ fn payer(router: &Router, cx: &RequestCx) -> Payer {
 /// Refuses some requests of an account if its cell refuses most of them. A setting can leave that to the cell.
 fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
     const DRAWS: u64 = 1 << 20;
-    let (cell, location) = (cx.cell.as_ref().ok_or(Fault::NoHome)?, cx.location.as_ref().ok_or(Fault::NoHome)?);
+    let cell = cx.cell.as_ref().ok_or(Fault::NoHome)?;
+    let location = cx.location.as_ref().ok_or(Fault::NoHome)?;
     // An unknown key is invalid or new. The cell decides.
     let Some(signer) = location.signer else { return Ok(()) };
     if !router.settings.is_on(&THROTTLE, Some(&cell.id), Some(signer)) {
         return Ok(());
     }
-    let (class, draw) = (cx.identity.class(), router.env.rng.below(DRAWS) as f64 / DRAWS as f64);
+    let class = cx.identity.class();
+    let draw = router.env.rng.below(DRAWS) as f64 / DRAWS as f64;
     let is_known = cx.payer == Payer::Account(signer);
     let counted = cell.throttle().pass(signer, is_known, class, draw, router.env.clock.now());
     let Some(counted) = counted else {
@@ -83,7 +85,8 @@ pub fn learn(router: &Router, cx: &mut RequestCx, outcome: &Result<Answer, Fault
     let Some(slots) = &mut cx.slots else { return };
     let signer = cx.location.as_ref().and_then(|location| location.signer);
     let (Some(cell), Some(signer)) = (&cx.cell, signer) else { return };
-    let (now, answer) = (router.env.clock.now(), outcome.as_ref().ok().map(|answer| &answer.response));
+    let now = router.env.clock.now();
+    let answer = outcome.as_ref().ok().map(|answer| &answer.response);
     let status = answer.map(Response::status);
     let refused =
         answer.filter(|_| status == Some(StatusCode::SERVICE_UNAVAILABLE)).and_then(|no| refused(no.headers()));

@@ -157,7 +157,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_answer_ends_when_its_node_has_been_silent_for_long_and_not_while_it_goes_on() {
         const SECOND: Duration = Duration::from_secs(1);
-        let (clock, mut stall) = (Clock::system(), Stall::default());
+        let clock = Clock::system();
+        let mut stall = Stall::default();
         for _ in 0..3 {
             assert!(!poll_fn(|cx| Poll::Ready(stall.is_over(cx, clock.now()))).await, "it has just begun to wait");
             advance(STREAM_STALL_TIMEOUT - SECOND).await;

@@ -42,7 +42,8 @@ pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut Requ
 
 async fn open_source(router: &Router, head: &Parts, bucket: String, cx: &mut RequestCx) -> Result<Body, Fault> {
     let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls), None);
-    let (key, call) = (cx.identity.key.clone(), Some(Call::GetObject));
+    let key = cx.identity.key.clone();
+    let call = Some(Call::GetObject);
     let is_below_account = cx.identity.is_below_account;
     half.identity = Identity { bucket: Some(bucket), key, call, is_below_account, ..Identity::default() };
     half.payer = cx.payer;

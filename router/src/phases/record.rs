@@ -101,7 +101,8 @@ impl Drop for RequestCx {
     fn drop(&mut self) {
         let took = self.clock.now().saturating_duration_since(self.started);
         let cell = self.location.as_ref().map_or("-", |location| location.home.cell.as_str());
-        let (status, outcome) = (self.result.status.map_or(0, |status| status.as_u16()), self.result.name());
+        let status = self.result.status.map_or(0, |status| status.as_u16());
+        let outcome = self.result.name();
         let latency = (!self.identity.waits()).then_some(self.result.answered_after);
         match (self.role, self.node) {
             (Role::Router, _) => count(cell, self.second_tries, status, outcome, latency),

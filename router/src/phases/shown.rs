@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_connection_holds_the_key_that_it_has_shown_for_a_while_and_no_other_does() {
-        let (shown, now) = (ProvedConnections::default(), Clock::system().now());
+        let shown = ProvedConnections::default();
+        let now = Clock::system().now();
         let address = |port: usize| SocketAddr::from(([127, 0, 0, 1], u16::try_from(port).expect("a port")));
         let client = |port| Connection { client: address(port), relay: None };
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");

@@ -196,7 +196,8 @@ impl RequestTries {
     ) -> Result<Outcome, Fault> {
         let mut in_flight = self.begin(router, cell, false, cx).ok_or(Fault::NoHome)?;
         in_flight.park();
-        let (node, patience) = (Arc::clone(in_flight.node()), limits::WAITING_TRY_TIMEOUT);
+        let node = Arc::clone(in_flight.node());
+        let patience = limits::WAITING_TRY_TIMEOUT;
         let waited = router.env.clock.now().saturating_duration_since(cx.started);
         template.headers.insert(headers::WAITED, u64::try_from(waited.as_millis()).unwrap_or(u64::MAX).into());
         let outcome = tokio::select! {
@@ -217,7 +218,8 @@ impl RequestTries {
         cx: &mut RequestCx,
     ) -> Result<Outcome, Fault> {
         let in_flight = self.begin(router, cell, !self.takes_long, cx).ok_or(Fault::NoHome)?;
-        let (node, started) = (Arc::clone(in_flight.node()), router.env.clock.now());
+        let node = Arc::clone(in_flight.node());
+        let started = router.env.clock.now();
         let patience = if self.takes_long { limits::COPY_TIMEOUT } else { limits::TRY_TIMEOUT };
         let early = if self.takes_long { patience } else { node.latency.patience() };
         let mut first = pin!(template.attempt(&router.upstreams, cell, in_flight, patience));
@@ -234,7 +236,8 @@ impl RequestTries {
             let outcome = timeout(rest, first).await.unwrap_or_else(|_| Err(timed_out()));
             return Ok(self.settle(router, cell, &node, started, template, outcome));
         };
-        let (other, begun) = (Arc::clone(beside.node()), router.env.clock.now());
+        let other = Arc::clone(beside.node());
+        let begun = router.env.clock.now();
         let second = Box::pin(template.attempt(&router.upstreams, cell, beside, rest));
         let outcome = match timeout(rest, select(first, second)).await {
             Ok(Either::Left((outcome, second))) => match self.settle(router, cell, &node, started, template, outcome) {
@@ -298,7 +301,8 @@ impl RequestTries {
         // Both the first try and this one may still lose their connection.
         let may_be_lost = self.lost + 2 <= limits::LOST_MAX;
         let is_possible = cell.nodes.len() >= 2 && cx.tries < limits::TRIES_MAX && may_be_lost && cell.admits(now);
-        let (account, is_read) = (cx.location.as_ref()?.account, self.is_read);
+        let account = cx.location.as_ref()?.account;
+        let is_read = self.is_read;
         let variant = cx.second_tries;
         let is_wanted = is_possible && retry::gets_second_try(variant, is_read);
         if !is_wanted || !cell.budget().spend_beside(now) {
@@ -368,7 +372,8 @@ impl RequestTries {
             Failure::Unsettled | Failure::NotExecuted | Failure::NoQuorum => cell.forget_leader(node.route.node),
             Failure::Moved => {}
         }
-        let (cell, reason) = (cell.id.as_str().to_owned(), failed.failure.name());
+        let cell = cell.id.as_str().to_owned();
+        let reason = failed.failure.name();
         metrics::counter!("bulkhead_router_failed_tries_total", "cell" => cell, "reason" => reason).increment(1);
         tracing::debug!(node = %node.route.node, reason, detail = failed.detail, "a try failed");
     }

@@ -135,7 +135,8 @@ async fn ask(router: &Router, (scope, token): &Credentials, of: &RequestCx) -> R
     if let Some(token) = token {
         headers.insert("x-amz-security-token", sensitive(token)?);
     }
-    let (target, payload) = (PathAndQuery::from_static("/"), Payload::Whole(Bytes::new()));
+    let target = PathAndQuery::from_static("/");
+    let payload = Payload::Whole(Bytes::new());
     let template = Template { method: Method::GET, target, headers, payload, compared: None };
     let answer = RequestTries::new(&cx, false, false).run(router, template, &mut cx).await?;
     let status = answer.response.status();
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn vouchers_are_renewed_after_a_minute_and_their_number_is_bounded() {
-        let (vouchers, now) = (Vouchers::default(), Clock::system().now());
+        let vouchers = Vouchers::default();
+        let now = Clock::system().now();
         let credentials = |n: usize| (format!("key-{n}"), None);
         for n in 0..=VOUCHERS_KEPT_MAX {
             vouchers.keep(credentials(n), HeaderValue::from_static("v"), now);

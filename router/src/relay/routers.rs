@@ -53,7 +53,8 @@ impl Routers {
     /// Chooses a router that has not `failed`, preferring a healthy one nearby with a current table. A router with an
     /// open breaker is the last choice, but is still tried, so that relaying resumes as soon as it is back.
     pub(super) fn choose(&self, cell: &Arc<Cell>, failed: &[NodeId], lost: &[NodeId]) -> Option<InFlight> {
-        let (now, rng) = (self.env.clock.now(), &self.env.rng);
+        let now = self.env.clock.now();
+        let rng = &self.env.rng;
         let distance = |router: &Arc<Node>| *router.fastest_probe.lock();
         for router in cell.nodes.iter().filter(|router| router.breaker.admits(now)) {
             if distance(router).is_none() || rng.below(limits::RELAY_PROBE_ONE_IN) == 0 {

@@ -85,10 +85,13 @@ impl<'a> Relay<'a> {
     async fn run(mut self, is_unsettled: bool, cx: &mut RequestCx) -> Result<Answer, Fault> {
         admit::take_slots(self.router, cx)?;
         let env = &self.router.env;
-        let (started, mut failed, mut lost) = (env.clock.now(), Vec::new(), Vec::new());
+        let started = env.clock.now();
+        let mut failed = Vec::new();
+        let mut lost = Vec::new();
         for tries in 1..=limits::TRIES_MAX {
             let Some(in_flight) = self.routers.choose(&self.cell, &failed, &lost) else { break };
-            let (id, is_last) = (in_flight.route.node, failed.len() + 1 == self.cell.nodes.len());
+            let id = in_flight.route.node;
+            let is_last = failed.len() + 1 == self.cell.nodes.len();
             self.rewind();
             cx.tries += 1;
             let outcome = tokio::select! {
@@ -181,9 +184,11 @@ impl<'a> Relay<'a> {
     async fn until_silent(&self, router: &Arc<Node>, is_last: bool) {
         let upstreams = &self.routers.upstreams;
         let sent = || self.source().map_or(0, Source::sent);
-        let (mut silent, mut stalled) = (Duration::ZERO, Duration::ZERO);
+        let mut silent = Duration::ZERO;
+        let mut stalled = Duration::ZERO;
         while stalled < limits::RELAY_TIMEOUT {
-            let (since, sent_before) = (upstreams.uptime(), sent());
+            let since = upstreams.uptime();
+            let sent_before = sent();
             sleep(limits::PROBE_TIMEOUT).await;
             stalled = if sent() == sent_before { stalled + limits::PROBE_TIMEOUT } else { Duration::ZERO };
             if stalled.is_zero() || router.answered_since(since) {

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn idle_connections_are_bounded() {
-        let (kept, now) = (KeptConnections::default(), Clock::system().now());
+        let kept = KeptConnections::default();
+        let now = Clock::system().now();
         let keep = |port, at| kept.keep(([127, 0, 0, 1], port).into(), at);
         assert_eq!((0..2_100).filter(|port| keep(*port, now)).count(), limits::RELAY_IDLE_CONNECTIONS_MAX);
         assert!(keep(0, now) && !keep(9_000, now));

@@ -73,7 +73,8 @@ impl OwnFleet {
     /// # Errors
     /// While the id is lost.
     pub fn may_follow(&self) -> Result<(), FleetError> {
-        let (mut identity, file) = (self.identity.lock(), self.dir.join(NAME));
+        let mut identity = self.identity.lock();
+        let file = self.dir.join(NAME);
         if *identity == Identity::Lost {
             *identity = read(&file)?;
         }
@@ -102,7 +103,8 @@ impl OwnFleet {
     /// When it is another fleet's, the router's own id is lost, or the id cannot be saved.
     pub fn check(&self, answer: &HeaderMap) -> Result<(), FleetError> {
         let theirs = answer.get(headers::FLEET).and_then(|value| value.to_str().ok()?.parse::<FleetId>().ok());
-        let (mut identity, file) = (self.identity.lock(), self.dir.join(NAME));
+        let mut identity = self.identity.lock();
+        let file = self.dir.join(NAME);
         match (theirs, *identity) {
             (_, Identity::Lost) => Err(FleetError::Lost { file }),
             (Some(theirs), Identity::Known(own)) if theirs != own => Err(FleetError::Other { own, theirs }),

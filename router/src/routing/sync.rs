@@ -184,7 +184,8 @@ impl Sync {
     }
 
     async fn save_now(&self) {
-        let (table, data) = (self.table.load(), self.data.clone());
+        let table = self.table.load();
+        let data = self.data.clone();
         match self.env.tasks.blocking(move || saved::save(&data, &table)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the routing table was not saved"),

@@ -108,7 +108,8 @@ mod tests {
     fn what_a_stranger_holds_is_no_accounts_and_what_turns_out_to_be_an_accounts_is() {
         let accounts = Accounts::new(10);
         let source = Payer::Stranger { from: [192, 0, 2, 1].into(), names: None };
-        let (strangers, known) = (accounts.take(source, 10), accounts.take(account(0), 8));
+        let strangers = accounts.take(source, 10);
+        let known = accounts.take(account(0), 8);
         assert!(known.is_some() && accounts.take(source, 1).is_none());
         let mut verified = strangers.expect("there is room");
         verified.charge(account(0));

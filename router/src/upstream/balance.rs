@@ -75,7 +75,8 @@ pub fn choose(candidates: &[Candidate], wish: Preference, random: impl Fn(u64) -
     let first = draw(pool.len())?;
     // Drawn from the others, so that the two differ if there are two nodes.
     let second = if pool.len() > 1 { (first + 1 + draw(pool.len() - 1)?) % pool.len() } else { first };
-    let (first, second) = (*pool.get(first)?, *pool.get(second)?);
+    let first = *pool.get(first)?;
+    let second = *pool.get(second)?;
     Some(if candidates[second].cost() < candidates[first].cost() { second } else { first })
 }
 

@@ -73,7 +73,8 @@ impl Begun {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (first, rest) = (self.first.len() as u64, self.rest.size_hint());
+        let first = self.first.len() as u64;
+        let rest = self.rest.size_hint();
         let mut all = SizeHint::new();
         all.set_lower(rest.lower() + first);
         if let Some(upper) = rest.upper() {

@@ -117,7 +117,8 @@ impl Circuit {
         match (self, event) {
             (Self::Closed { .. }, Event::Answered) => Self::CALM,
             (Self::Closed { failures, since }, Event::Failed) => {
-                let (failures, first) = (failures.saturating_add(1), since.unwrap_or(now));
+                let failures = failures.saturating_add(1);
+                let first = since.unwrap_or(now);
                 let long_enough = now.saturating_duration_since(first) >= rules.failing_for;
                 if failures >= rules.failures && long_enough {
                     Self::open(Why::Failing, now, now, rules.pause_first)
@@ -224,7 +225,8 @@ fn longer(pause: Duration, rules: &Rules) -> Duration {
 
 /// The widest window allowed by the time since `since`.
 fn ramp(rules: &Rules, since: Instant, now: Instant) -> u32 {
-    let (span, passed) = (rules.ramp.as_secs_f64(), now.saturating_duration_since(since).as_secs_f64());
+    let span = rules.ramp.as_secs_f64();
+    let passed = now.saturating_duration_since(since).as_secs_f64();
     let share = if span > 0.0 { (passed / span).min(1.0) } else { 1.0 };
     rules.trials_first + (f64::from(rules.trials_last - rules.trials_first) * share) as u32
 }
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn one_answer_between_failures_keeps_it_closed() {
-        let (rules, now) = (&NODE_BREAKER, start());
+        let rules = &NODE_BREAKER;
+        let now = start();
         let fail = |circuit: Circuit, times| {
             (0..times).fold(circuit, |circuit, _| circuit.after(Event::Failed, rules, now + rules.failing_for))
         };
@@ -257,7 +260,8 @@ mod tests {
 
     #[test]
     fn a_burst_of_failures_is_no_proof_that_a_cell_is_gone() {
-        let (rules, now) = (&CELL_BREAKER, start());
+        let rules = &CELL_BREAKER;
+        let now = start();
         let burst = (0..1000).fold(Circuit::CALM, |circuit, _| circuit.after(Event::Failed, rules, now));
         assert!(burst.admits(rules, now));
         assert!(!burst.after(Event::Failed, rules, now + rules.failing_for).admits(rules, now));
@@ -265,7 +269,8 @@ mod tests {
 
     #[test]
     fn what_stays_away_is_probed_ever_less_often_up_to_a_bound() {
-        let (rules, now) = (&NODE_BREAKER, start());
+        let rules = &NODE_BREAKER;
+        let now = start();
         let open = tripped(rules, now);
         assert!(!open.probe_is_due(now) && open.probe_is_due(now + rules.pause_first));
         let again = open.after(Event::Probed { answered: false }, rules, now);
@@ -276,7 +281,8 @@ mod tests {
 
     #[test]
     fn what_comes_back_is_tried_by_a_few_and_then_by_more() {
-        let (rules, begin) = (&CELL_BREAKER, start());
+        let rules = &CELL_BREAKER;
+        let begin = start();
         let mut circuit = tripped(rules, begin).after(Event::Probed { answered: true }, rules, begin);
         let room = |mut circuit: Circuit, now| {
             let mut room = 0;
@@ -316,7 +322,8 @@ mod tests {
 
     #[test]
     fn a_slow_node_does_not_come_back_by_answering_slowly() {
-        let (rules, now) = (&NODE_BREAKER, start());
+        let rules = &NODE_BREAKER;
+        let now = start();
         let slow = Circuit::CALM.after(Event::Tripped(Why::Slow), rules, now);
         assert_eq!(slow.after(Event::Answered, rules, now), slow);
         let half = slow.after(Event::Probed { answered: true }, rules, now);
@@ -327,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_trial_of_an_earlier_time_frees_no_room_in_a_later_one() {
-        let (rules, now) = (&NODE_BREAKER, start());
+        let rules = &NODE_BREAKER;
+        let now = start();
         let later = now + Duration::from_secs(9);
         let half = tripped(rules, now).after(Event::Probed { answered: true }, rules, later);
         let full = (0..rules.trials_first).fold(half, |half, _| half.after(Event::Begun, rules, later));
@@ -354,7 +362,8 @@ mod tests {
             of_cell: bool,
         ) {
             let rules = if of_cell { &CELL_BREAKER } else { &NODE_BREAKER };
-            let (mut circuit, mut now) = (Circuit::CALM, start());
+            let mut circuit = Circuit::CALM;
+            let mut now = start();
             for (event, passed) in history {
                 now += Duration::from_millis(passed);
                 if event == Event::Begun && !circuit.admits(rules, now) {
@@ -380,7 +389,8 @@ mod tests {
             history in proptest::collection::vec((events(), 0_u64..3000), 0..100),
         ) {
             let rules = &NODE_BREAKER;
-            let (mut circuit, mut now) = (Circuit::CALM, start());
+            let mut circuit = Circuit::CALM;
+            let mut now = start();
             for (event, passed) in history {
                 now += Duration::from_millis(passed);
                 circuit = circuit.after(event, rules, now);

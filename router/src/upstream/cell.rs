@@ -237,7 +237,8 @@ impl Cell {
             Circuit::Open { why, .. } | Circuit::HalfOpen { why, .. } => why.name(),
             Circuit::Closed { .. } => "",
         };
-        let (from, to) = (before.name(), after.name());
+        let from = before.name();
+        let to = after.name();
         tracing::warn!(cell, node = of, from, to, why, "a circuit breaker changed state");
         if !self.exports_breakers {
             return;
@@ -299,8 +300,10 @@ mod tests {
     #[tokio::test]
     async fn however_many_ask_for_one_cell_there_is_room_for_another() {
         let env = Env::for_tests(1);
-        let (now, router) = (env.clock.now(), Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)));
-        let (sick, well) = (cell(&env, "c1"), cell(&env, "c2"));
+        let now = env.clock.now();
+        let router = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
+        let sick = cell(&env, "c1");
+        let well = cell(&env, "c2");
         let enter = |cell: &Cell, n: u64| {
             Some((cell.enter(account(n % 3), now).ok()?, Arc::clone(&router).try_acquire_owned().ok()?))
         };
@@ -317,7 +320,8 @@ mod tests {
     #[tokio::test]
     async fn however_much_one_account_asks_for_there_is_room_for_another_of_its_cell() {
         let env = Env::for_tests(1);
-        let (now, cell) = (env.clock.now(), cell(&env, "c1"));
+        let now = env.clock.now();
+        let cell = cell(&env, "c1");
         let greedy: Vec<Share> = (0..5000).filter_map(|_| cell.enter(account(0), now).ok()).collect();
         assert_eq!(greedy.len() as u64, limits::IN_FLIGHT_PER_ACCOUNT_MAX);
         let bodies: Vec<Hold> = (0..5000).filter_map(|_| cell.hold(account(0), BODY)).collect();
@@ -342,7 +346,8 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_a_cell_on_trial_lets_in_makes_room_when_it_ends() {
         let env = Env::for_tests(1);
-        let (now, cell) = (env.clock.now(), cell(&env, "c1"));
+        let now = env.clock.now();
+        let cell = cell(&env, "c1");
         cell.shared.breaker.trip(Why::Silent, now);
         assert_eq!(cell.enter(account(0), now).map(drop), Err(CellRefusal::Away));
         cell.shared.breaker.probed(true, now);
@@ -355,7 +360,8 @@ mod tests {
     #[tokio::test]
     async fn a_cell_whose_trials_are_long_uploads_comes_back_by_what_its_nodes_answer() {
         let env = Env::for_tests(1);
-        let (begin, cell) = (env.clock.now(), cell(&env, "c1"));
+        let begin = env.clock.now();
+        let cell = cell(&env, "c1");
         cell.shared.breaker.trip(Why::Silent, begin);
         cell.shared.breaker.probed(true, begin);
         let uploads: Vec<Share> = std::iter::from_fn(|| cell.enter(account(0), begin).ok()).take(5000).collect();

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn trials_are_as_many_as_the_window_and_an_ended_one_makes_room() {
-        let (breaker, now) = (Breaker::new(&NODE_BREAKER), Clock::system().now());
+        let breaker = Breaker::new(&NODE_BREAKER);
+        let now = Clock::system().now();
         assert_eq!(breaker.pass(now), Some(BreakerPermit::Free));
         breaker.trip(Why::Unreachable, now).expect("a change");
         assert_eq!(breaker.pass(now), None);

@@ -108,8 +108,11 @@ mod tests {
     #[test]
     fn at_most_one_node_per_az_is_left_alone() {
         let now = Clock::system().now();
-        let (good, earlier, later) = (Circuit::CALM, open(now), open(now + Duration::from_millis(1)));
-        let (a, b) = (az("a"), az("b"));
+        let good = Circuit::CALM;
+        let earlier = open(now);
+        let later = open(now + Duration::from_millis(1));
+        let a = az("a");
+        let b = az("b");
         for (nodes, expected) in [
             (vec![(&a, good), (&b, good)], vec![true, true]),
             (vec![(&a, earlier), (&b, good)], vec![false, true]),

@@ -28,7 +28,8 @@ impl Upstreams {
     }
 
     fn judge(self: &Arc<Self>, cell: &Arc<Cell>) {
-        let (now, uptime) = (self.env.clock.now(), self.uptime());
+        let now = self.env.clock.now();
+        let uptime = self.uptime();
         for node in &cell.nodes {
             if node.breaker.circuit().probe_is_due(now) || node.is_silent(uptime) {
                 self.probe(cell, node);
@@ -40,7 +41,8 @@ impl Upstreams {
 
     /// Opens the breaker of a node that several judgements in a row have found slow.
     fn judge_pace(&self, cell: &Cell) {
-        let (now, uptime) = (self.env.clock.now(), self.uptime());
+        let now = self.env.clock.now();
+        let uptime = self.uptime();
         let latencies: Vec<_> = cell.nodes.iter().map(|node| node.pace(uptime)).collect();
         let outlier = health::outlier(&latencies);
         for (index, (node, pace)) in cell.nodes.iter().zip(&latencies).enumerate() {
@@ -63,7 +65,9 @@ impl Upstreams {
         if !node.may_probe() {
             return;
         }
-        let (upstreams, cell, node) = (Arc::clone(self), Arc::clone(cell), Arc::clone(node));
+        let upstreams = Arc::clone(self);
+        let cell = Arc::clone(cell);
+        let node = Arc::clone(node);
         self.env.tasks.spawn("probe", async move {
             let asked_at = upstreams.uptime();
             let asked =
@@ -71,7 +75,8 @@ impl Upstreams {
             let answered = matches!(asked, Ok(Ok(_)));
             if answered {
                 node.hear(upstreams.uptime());
-                let (took, mut fastest) = (upstreams.uptime().saturating_sub(asked_at), node.fastest_probe.lock());
+                let took = upstreams.uptime().saturating_sub(asked_at);
+                let mut fastest = node.fastest_probe.lock();
                 *fastest = Some(fastest.map_or(took, |before| before.min(took)));
             }
             // A probe may be late on a busy machine. A node that answers others meanwhile is up.

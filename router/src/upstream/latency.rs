@@ -26,7 +26,8 @@ pub struct Latency {
 impl Latency {
     /// Takes an observation made at `now`, a time since the caller's start.
     pub fn observe(&self, seconds: f64, now: Duration) {
-        let (mean, deviation) = (self.mean(), f64::from_bits(self.deviation.load(Ordering::Relaxed)));
+        let mean = self.mean();
+        let deviation = f64::from_bits(self.deviation.load(Ordering::Relaxed));
         let off = if mean == 0.0 { seconds } else { (seconds - mean).abs() };
         let mean = if mean == 0.0 { seconds } else { mean + WEIGHT * (seconds - mean) };
         self.mean.store(mean.to_bits(), Ordering::Relaxed);
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn patience_follows_what_is_usual_and_is_bounded() {
-        let (latency, now) = (Latency::default(), Duration::ZERO);
+        let latency = Latency::default();
+        let now = Duration::ZERO;
         assert_eq!(latency.patience(), limits::SECOND_TRY_AFTER_MIN);
         (0..100).for_each(|n| latency.observe(if n % 2 == 0 { 0.2 } else { 0.6 }, now));
         assert!(latency.patience() > Duration::from_secs(1), "{:?}", latency.patience());

@@ -231,7 +231,8 @@ mod tests {
 
     #[test]
     fn silence_begins_when_an_answer_is_owed_and_ends_with_one() {
-        let (node, second) = (node(), Duration::from_secs(1));
+        let node = node();
+        let second = Duration::from_secs(1);
         assert!(!node.is_silent(second * 100), "it owes nothing");
         let _owed = node.owe(second * 100);
         assert!(!node.is_silent(second * 101) && node.is_silent(second * 102));
@@ -243,7 +244,8 @@ mod tests {
 
     #[test]
     fn a_node_has_answered_when_it_did_and_not_when_it_was_asked() {
-        let (node, second) = (node(), Duration::from_secs(1));
+        let node = node();
+        let second = Duration::from_secs(1);
         let _owed = node.owe(second * 2);
         assert!(!node.answered_since(second));
         node.hear(second * 3);

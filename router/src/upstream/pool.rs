@@ -137,9 +137,11 @@ impl Upstreams {
         {
             return Some(local);
         }
-        let (now, uptime) = (self.env.clock.now(), self.uptime());
+        let now = self.env.clock.now();
+        let uptime = self.uptime();
         let conditions: Vec<_> = cell.nodes.iter().map(|node| node.condition(now)).collect();
-        let (leader, node_shard) = (cell.leader(), cell.node_shard(account));
+        let leader = cell.leader();
+        let node_shard = cell.node_shard(account);
         let mut candidates: Vec<Candidate> = cell
             .nodes
             .iter()
@@ -186,7 +188,9 @@ impl Upstreams {
 
     /// Whether any node that serves the account has had no try yet and is not known to be down.
     pub fn has_untried(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> bool {
-        let (now, uptime, node_shard) = (self.env.clock.now(), self.uptime(), cell.node_shard(account));
+        let now = self.env.clock.now();
+        let uptime = self.uptime();
+        let node_shard = cell.node_shard(account);
         cell.nodes.iter().any(|node| {
             let id = node.route.node;
             let in_hand = node_shard.as_ref().is_none_or(|node_shard| node_shard.values().any(|dealt| *dealt == id));
@@ -297,7 +301,8 @@ mod tests {
     #[tokio::test]
     async fn small_writes_follow_the_leader() {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        let (upstreams, cell) = (&upstreams, &cell);
+        let upstreams = &upstreams;
+        let cell = &cell;
         let chosen = |leader| {
             let wish = Preference { leader, ..ANY };
             (0..50).map(move |_| upstreams.choose(cell, account(0), &[], wish).expect("a node").route.node.0)

@@ -139,9 +139,11 @@ impl Budget {
         let floor = now.saturating_duration_since(state.at).as_secs_f64() * limits::RETRIES_PER_SECOND_FLOOR;
         if floor > state.earned {
             state.retries = (state.retries + floor - state.earned).min(limits::RETRIES_SAVED_MAX);
-            (state.at, state.earned) = (now, 0.0);
+            state.at = now;
+            state.earned = 0.0;
         } else if now.saturating_duration_since(state.at) >= FLOOR_WINDOW {
-            (state.at, state.earned) = (now, 0.0);
+            state.at = now;
+            state.earned = 0.0;
         }
         let affordable = state.retries >= kept + 1.0;
         if affordable {
@@ -226,13 +228,16 @@ mod tests {
         ) {
             let start = Clock::system().now();
             let budget = Budget::new(start);
-            let (mut now, mut requests, mut retries) = (start, 0_u32, 0_u32);
+            let mut now = start;
+            let mut requests = 0_u32;
+            let mut retries = 0_u32;
             for (passed, arrived, wanted) in history {
                 now += Duration::from_millis(passed);
                 (0..arrived).for_each(|_| budget.earn(10));
                 requests += arrived;
                 retries += (0..wanted).map(|_| u32::from(budget.spend(now))).sum::<u32>();
-                let (earned, seconds) = (f64::from(requests) * limits::RETRIES_PER_REQUEST, (now - start).as_secs_f64());
+                let earned = f64::from(requests) * limits::RETRIES_PER_REQUEST;
+                let seconds = (now - start).as_secs_f64();
                 let bound = limits::RETRIES_SAVED_MAX + earned + seconds * limits::RETRIES_PER_SECOND_FLOOR;
                 prop_assert!(f64::from(retries) <= bound + 1e-6, "{retries} retries of {requests} in {seconds} s");
             }
@@ -244,7 +249,9 @@ mod tests {
         ) {
             let start = Clock::system().now();
             let budget = Budget::new(start);
-            let (mut now, mut requests, mut retries) = (start, 0_u32, 0_u32);
+            let mut now = start;
+            let mut requests = 0_u32;
+            let mut retries = 0_u32;
             for per_second in rounds {
                 for _ in 0..per_second {
                     now += Duration::from_secs(1) / per_second;

@@ -31,7 +31,9 @@ impl Recent {
     fn fade(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
         let left = (-passed / limits::THROTTLE_HALF_LIFE.as_secs_f64()).exp2();
-        (self.asked, self.taken, self.at) = (self.asked * left, self.taken * left, self.at.max(now));
+        self.asked = self.asked * left;
+        self.taken = self.taken * left;
+        self.at = self.at.max(now);
     }
 
     /// Whether the refusals have faded: after two seconds, a twentieth of a single one is left.
@@ -146,7 +148,8 @@ mod tests {
 
         /// The same. `is_known`: the clients' connections have proved the account's key.
         fn ask_as(&mut self, is_known: bool, per_millisecond: u32, seconds: u32) -> (f64, f64) {
-            let (mut passed, mut taken) = (0, 0);
+            let mut passed = 0;
+            let mut taken = 0;
             for _ in 0..seconds * 1_000 {
                 self.now += MILLISECOND;
                 self.tokens = (self.tokens + self.limit / 1_000.0).min(10.0);
@@ -215,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_few_refusals_throttle_nobody() {
-        let (throttle, now) = (Throttle::default(), Clock::system().now());
+        let throttle = Throttle::default();
+        let now = Clock::system().now();
         for _ in 0..limits::THROTTLE_FLOOR as u32 - 1 {
             let counted = throttle.pass(account(0), true, Class::Read, 0.0, now).expect("it is let through");
             throttle.answered(account(0), Class::Read, counted, Some(1), now);
@@ -224,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_refusal_that_was_not_verified_is_held_against_nobody() {
-        let (throttle, now) = (Throttle::default(), Clock::system().now());
+        let throttle = Throttle::default();
+        let now = Clock::system().now();
         let ask = |refused| {
             let counted = throttle.pass(account(0), true, Class::Write, 0.0, now).expect("it is let through");
             throttle.answered(account(0), Class::Write, counted, refused, now);
@@ -238,7 +243,8 @@ mod tests {
 
     #[test]
     fn whoever_only_names_a_key_has_its_account_refused_nothing() {
-        let (throttle, now) = (Throttle::default(), Clock::system().now());
+        let throttle = Throttle::default();
+        let now = Clock::system().now();
         throttle.answered(account(0), Class::Write, Counted::No, Some(1), now);
         for _ in 0..10_000 {
             // This client does not wait for answers, so none of its requests is ever counted.
@@ -249,7 +255,8 @@ mod tests {
 
     #[test]
     fn no_more_accounts_are_known_than_may_be_and_those_that_are_over_make_room() {
-        let (throttle, now) = (Throttle::default(), Clock::system().now());
+        let throttle = Throttle::default();
+        let now = Clock::system().now();
         let refuse = |n, now| throttle.answered(account(n), Class::Read, Counted::No, Some(1), now);
         (0..limits::THROTTLED_MAX as u64 + 9).for_each(|n| refuse(n, now));
         assert_eq!(throttle.recent.lock().len(), limits::THROTTLED_MAX);

@@ -31,7 +31,8 @@ struct Two {
 
 impl Two {
     async fn start(babble: Babble) -> Self {
-        let (mut well, mut sick) = (Vec::new(), Vec::new());
+        let mut well = Vec::new();
+        let mut sick = Vec::new();
         for _ in 0..3 {
             well.push(FakeNode::start().await);
             sick.push(RawNode::start(babble).await);
@@ -291,7 +292,8 @@ async fn a_large_upload_stays_with_a_node_that_answers_others() {
     let fleet = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
     fleet.nodes[0].next(Act::Wait(Arc::clone(&permits)));
-    let (clock, mut put) = (Clock::system(), Box::pin(fleet.send(Method::PUT, "/bucket/k", vec![b'x'; 1 << 20])));
+    let clock = Clock::system();
+    let mut put = Box::pin(fleet.send(Method::PUT, "/bucket/k", vec![b'x'; 1 << 20]));
     let begun = clock.now();
     while clock.now() < begun + limits::CONTINUE_TIMEOUT * 4 / 3 {
         assert!(poll!(put.as_mut()).is_pending());

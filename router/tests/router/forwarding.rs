@@ -38,10 +38,12 @@ async fn a_request_passes_as_it_came_with_what_the_router_believes() {
 
 #[tokio::test]
 async fn the_signers_cell_vouches_for_a_key_that_the_buckets_cell_does_not_know() {
-    let (owners, signers) = (FakeNode::start().await, FakeNode::start().await);
+    let owners = FakeNode::start().await;
+    let signers = FakeNode::start().await;
     let mut table = table(1, ("c1", 1), &[("c1", &[&owners])]);
     add_cell(&mut table, "c2", &[signers.address]);
-    let (control_plane, dir) = (ControlPlane::start(table).await, tempfile::tempdir().expect("a temporary directory"));
+    let control_plane = ControlPlane::start(table).await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let router = router(dir.path(), control_plane.address()).await;
     let get = |target: &'static str| send_as(OTHER_KEY, router.s3(), Method::GET, target, full(""));
 
@@ -101,7 +103,8 @@ async fn a_client_is_held_back_while_the_cell_does_not_read() {
 #[tokio::test]
 async fn no_cell_hears_of_a_body_that_has_not_begun() {
     let fleet = Fleet::start(1).await;
-    let (mut slow, body) = (connect(fleet.router.s3()).await, vec![b'x'; 100_000]);
+    let mut slow = connect(fleet.router.s3()).await;
+    let body = vec![b'x'; 100_000];
     let head = raw_head("PUT", "/bucket/slow", "Content-Length: 100000\r\n");
     slow.write_all(head.as_bytes()).await.expect("connected");
     for byte in body[..100].chunks(1) {
@@ -287,8 +290,8 @@ async fn an_unknown_key_is_not_called_invalid_while_the_table_is_being_replaced(
 async fn the_table_is_fetched_only_if_its_digest_differs_or_the_control_plane_has_none() {
     let fleet = Fleet::start(1).await;
     let fetches_for = async |version, epoch| {
-        let (before, table) =
-            (fleet.control_plane.fetches(), table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]));
+        let before = fleet.control_plane.fetches();
+        let table = table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]);
         fleet.control_plane.replace(table.clone());
         fleet.router.table.ask_for_refetch();
         let arrived = fleet.router.table.wait_for(crate::support::TIMEOUT, |own| (*own == table).then_some(()));

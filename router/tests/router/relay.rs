@@ -108,8 +108,9 @@ async fn a_request_is_retried_while_its_signer_or_copy_source_moves() {
 #[tokio::test]
 async fn dead_silent_and_older_routers_are_skipped() {
     let cell = CellEndpoint::start().await;
-    let (stopped, older, silent) =
-        (FakeNode::start().await, FakeNode::start().await, RawNode::start(Babble::Nothing).await);
+    let stopped = FakeNode::start().await;
+    let older = FakeNode::start().await;
+    let silent = RawNode::start(Babble::Nothing).await;
     let dead = stopped.address;
     stopped.stop().await;
     cell.endpoint.set_routers(&[dead, older.address]);
@@ -134,7 +135,8 @@ async fn dead_silent_and_older_routers_are_skipped() {
 
 #[tokio::test]
 async fn a_router_without_the_control_plane_is_used_only_if_there_is_no_other() {
-    let (cell, dir) = (CellEndpoint::start().await, tempfile::tempdir().expect("a directory"));
+    let cell = CellEndpoint::start().await;
+    let dir = tempfile::tempdir().expect("a directory");
     let partitioned = ControlPlane::start(table(1, ("c1", 1), &[("c1", &[&cell.c1])])).await;
     let stale = router(dir.path(), partitioned.address()).await;
     partitioned.reset().await;
@@ -150,7 +152,8 @@ async fn a_router_without_the_control_plane_is_used_only_if_there_is_no_other() 
 
 #[tokio::test]
 async fn a_write_that_a_router_has_accepted_is_not_sent_again() {
-    let (cell, accepted) = (CellEndpoint::start().await, Arc::new(AtomicU32::new(0)));
+    let cell = CellEndpoint::start().await;
+    let accepted = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&accepted);
     let crashes = tower::service_fn(move |request: Request<RequestBody>| {
         counter.fetch_add(u32::from(request.method() != Method::HEAD), Ordering::SeqCst);
@@ -172,7 +175,8 @@ async fn a_write_that_a_router_has_accepted_is_not_sent_again() {
 #[tokio::test]
 async fn relayed_requests_are_bounded_and_leave_room_for_local_ones() {
     bulkhead_service::open_files::raise().expect("allowed");
-    let (cell, held) = (CellEndpoint::start().await, Arc::new(AtomicU32::new(0)));
+    let cell = CellEndpoint::start().await;
+    let held = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&held);
     let hold = async move || {
         counter.fetch_add(1, Ordering::SeqCst);

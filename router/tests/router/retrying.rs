@@ -300,7 +300,9 @@ async fn a_request_of_an_account_that_no_cell_serves_is_told_to_slow_down() {
 #[tokio::test]
 async fn a_write_that_the_old_cell_may_have_executed_is_not_sent_to_the_new_one_before_it_has_asked_again() {
     let fleet = Fleet::start(1).await;
-    let (old_home, new_home, permits) = (&fleet.nodes[0], FakeNode::start().await, Arc::new(Semaphore::new(0)));
+    let old_home = &fleet.nodes[0];
+    let new_home = FakeNode::start().await;
+    let permits = Arc::new(Semaphore::new(0));
     old_home.next(Act::Unsettled);
     old_home.next(Act::MovedAfter(Arc::clone(&permits)));
     old_home.otherwise(Act::Moved);

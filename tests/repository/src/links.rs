@@ -43,7 +43,8 @@ fn resolves(from: &Path, link: &str) -> bool {
 
 #[test]
 fn every_link_leads_to_an_existing_file_and_section() {
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     for (path, page) in texts(&["md"]) {
         for link in links(&page).iter().filter(|link| !link.contains("://")) {
             checked += 1;

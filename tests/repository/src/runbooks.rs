@@ -13,7 +13,8 @@ fn read(file: &str) -> String {
 
 #[test]
 fn every_problem_and_every_alert_has_a_runbook_of_four_points() {
-    let (alerts, runbooks) = (read("deploy/monitoring/alerts.yml"), read("docs/operators/runbooks.md"));
+    let alerts = read("deploy/monitoring/alerts.yml");
+    let runbooks = read("docs/operators/runbooks.md");
     let named =
         alerts.split("runbook: \"docs/operators/runbooks.md#").skip(1).filter_map(|rest| rest.split('"').next());
     let named = named.filter(|name| !name.contains("$labels.kind")).map(str::to_owned);

@@ -132,7 +132,8 @@ fn collect(root: &Path, dir: &Path, extension: &str, into: &mut Vec<Source>) {
 fn names_crate(line: &str, name: &str) -> bool {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(name).any(|(at, _)| {
-        let (before, after) = (&line[..at], &line[at + name.len()..]);
+        let before = &line[..at];
+        let after = &line[at + name.len()..];
         let whole = !before.ends_with(is_word) && !after.starts_with(is_word);
         whole && (after.starts_with("::") || before.trim_start() == "use ")
     })
@@ -190,7 +191,9 @@ fn the_simulation_is_a_test_and_no_library() {
 
 /// Every path in some code, with the braces of `use` expanded.
 fn paths(code: &str) -> Vec<Vec<&str>> {
-    let (mut found, mut open, mut path) = (Vec::new(), Vec::<Vec<&str>>::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut open = Vec::<Vec<&str>>::new();
+    let mut path = Vec::new();
     let mut rest = code;
     while let Some(first) = rest.chars().next() {
         let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
@@ -236,7 +239,8 @@ impl Module {
 
     /// What the file refers to in its own crate, as paths from the crate's root.
     fn uses(&self) -> Vec<Vec<String>> {
-        let (mut imported, mut all) = (BTreeMap::<&str, Vec<String>>::new(), Vec::new());
+        let mut imported = BTreeMap::<&str, Vec<String>>::new();
+        let mut all = Vec::new();
         for path in paths(&self.code) {
             let up = path.iter().take_while(|part| **part == "super").count();
             let (base, rest) = match path.split_first() {

@@ -120,7 +120,8 @@ impl Bays {
     /// Leaves the disks as a crash does.
     pub fn crash(&self, how: Down) {
         for bay in self.bays.lock().iter_mut() {
-            (bay.disk, bay.drive) = (if how == Down::Power { bay.disk.crash() } else { bay.disk.kill() }, None);
+            bay.disk = if how == Down::Power { bay.disk.crash() } else { bay.disk.kill() };
+            bay.drive = None;
         }
     }
 

@@ -108,8 +108,10 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
     );
 
     for seed in seeds {
-        let (first, second) = (apart(seed)?, apart(seed)?);
-        let (first, second) = (said(seed, first)?, said(seed, second)?);
+        let first = apart(seed)?;
+        let second = apart(seed)?;
+        let first = said(seed, first)?;
+        let second = said(seed, second)?;
         if first != second {
             return Err(format!("seed {seed} ran twice and differs:\n{first}{second}"));
         }

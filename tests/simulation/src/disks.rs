@@ -23,7 +23,8 @@ impl World {
             return;
         }
         let nodes = self.any(&[self.ids(), self.ids_of(self.rotten)]);
-        let (defective, id) = (self.defective_disks(), self.any(&nodes));
+        let defective = self.defective_disks();
+        let id = self.any(&nodes);
         let (id, bay) = match self.rng.below(4) < defective.len() as u64 {
             true => self.any(&defective),
             false => (id, self.any(&Vec::from_iter(0..self.hosts[id - 1].bays.count()))),
@@ -35,7 +36,8 @@ impl World {
     }
 
     fn change_disk(&mut self, id: HostId, bay: usize) {
-        let (bays, destroys) = (self.hosts[id - 1].bays.clone(), self.may_lose(id, bay) && self.rng.below(3) > 0);
+        let bays = self.hosts[id - 1].bays.clone();
+        let destroys = self.may_lose(id, bay) && self.rng.below(3) > 0;
         match bays.defect(bay) {
             Some(_) if destroys => {
                 self.wires.note(format_args!("disk {bay} of node {id} is exchanged"));
@@ -91,7 +93,8 @@ impl World {
             !disk.is_in_service() && bay_of(disk.path()).and_then(|bay| host.bays.defect(bay)).is_none()
         });
         for path in disks.iter().map(|disk| disk.path().to_owned()) {
-            let (chunks, wires) = (parts.cell.chunks.clone(), self.wires.clone());
+            let chunks = parts.cell.chunks.clone();
+            let wires = self.wires.clone();
             up.runtime.spawn(async move {
                 let reopened = chunks.local().replace_disk(&path, &path).await;
                 wires.note(format_args!("{} of node {id} is reopened: {reopened:?}", path.display()));

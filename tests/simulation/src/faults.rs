@@ -255,7 +255,8 @@ fn slot(rng: &Rng) -> Slot {
 }
 
 fn two(rng: &Rng) -> (Slot, Slot) {
-    let (from, to) = (slot(rng), 1 + at(rng, SLOTS - 1));
+    let from = slot(rng);
+    let to = 1 + at(rng, SLOTS - 1);
     (from, if to >= from { to + 1 } else { to })
 }
 
@@ -277,7 +278,8 @@ fn router_down(rng: &Rng) -> Fault {
 }
 
 fn router_link(rng: &Rng) -> Fault {
-    let (router, slot) = (at(rng, ROUTERS), slot(rng));
+    let router = at(rng, ROUTERS);
+    let slot = slot(rng);
     let gap = [Gap::Both, Gap::There, Gap::Back, Gap::Back][at(rng, 4)];
     match rng.below(6) {
         0 => Fault::RouterAway(router, gap),

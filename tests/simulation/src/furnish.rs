@@ -83,7 +83,8 @@ impl World {
 
     /// Creates an account, its access key and its buckets.
     pub fn furnish(&mut self) -> Result<(), String> {
-        let (account, key) = (account(), access_key());
+        let account = account();
+        let key = access_key();
         let record = Account { display_name: "sim".into(), email: "sim@example.org".into(), epoch: Epoch(1) };
         let credential = cell_key(0).seal(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
         let create = |name: &&str| Command::CreateBucket {

@@ -101,13 +101,19 @@ pub struct Parts {
 impl Parts {
     /// Serves S3 on a connection, as the node's S3 listener does.
     fn door(&self, id: HostId, wires: &Wires) -> Door {
-        let (env, s3, wires) = (self.cell.env.clone(), self.s3.clone(), wires.clone());
+        let env = self.cell.env.clone();
+        let s3 = self.s3.clone();
+        let wires = wires.clone();
         Arc::new(move |line| {
-            let (env, s3, wires, caller) = (env.clone(), s3.clone(), wires.clone(), line.caller());
+            let env = env.clone();
+            let s3 = s3.clone();
+            let wires = wires.clone();
+            let caller = line.caller();
             Box::pin(async move {
                 let options = node::s3_options();
                 let handler = tower::service_fn(move |request: ::http::Request<http::RequestBody>| {
-                    let (s3, wires) = (s3.clone(), wires.clone());
+                    let s3 = s3.clone();
+                    let wires = wires.clone();
                     async move {
                         let answer = s3.oneshot(request).await?;
                         if answer.status().is_success() {
@@ -257,8 +263,11 @@ impl Host {
         self.lives += 1;
         let up = Up::bare(now, mixed(self.seed ^ self.lives));
         up.pace.set(self.pace);
-        let (parts, door, ended) = (Arc::clone(&up.parts), Arc::clone(&up.door), Arc::clone(&up.ended));
-        let (env, wires) = (up.env.clone(), wires.clone());
+        let parts = Arc::clone(&up.parts);
+        let door = Arc::clone(&up.door);
+        let ended = Arc::clone(&up.ended);
+        let env = up.env.clone();
+        let wires = wires.clone();
         fs::create_dir_all(&self.dir).expect("a temporary directory is writable");
         let is_old = self.hardware.is_old && now == 0;
         let boot = Boot {
@@ -394,7 +403,8 @@ struct Boot {
 
 impl Boot {
     async fn open_stores(&self, blueprint: &Blueprint, env: &Env) -> Result<(Replica, ChunkStore), String> {
-        let (sizes, node) = (&blueprint.sizes, self.member.node);
+        let sizes = &blueprint.sizes;
+        let node = self.member.node;
         let config = ReplicaConfig {
             dir: self.dir.join("index"),
             node,
@@ -414,7 +424,8 @@ impl Boot {
         let remote = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
         let local = match self.bays.opener(self.chunk_disk.clone(), env.clone()) {
             Some(opener) => {
-                let (further, chunks_on_first) = (self.bays.mount_points(), self.hardware.has_chunks_on_index_disk);
+                let further = self.bays.mount_points();
+                let chunks_on_first = self.hardware.has_chunks_on_index_disk;
                 let directories = Directories { first: "chunks".into(), further, chunks_on_first };
                 LocalStore::open_disks(local, directories, opener, env).await
             }
@@ -430,12 +441,14 @@ impl Boot {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
         let raw_budget = if self.hardware.is_tiny { space::shrink(&mut blueprint) } else { blueprint.raw_budget() };
-        let (sizes, node) = (&blueprint.sizes, self.member.node);
+        let sizes = &blueprint.sizes;
+        let node = self.member.node;
         let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
         chunks.configure(&blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
         let names = Names::new(Endpoints::new(self.client.clone(), &[]), env.clock.clone());
-        let (limits, at) = (blueprint.account_limits, index.clone());
+        let limits = blueprint.account_limits;
+        let at = index.clone();
         let known =
             move |account| at.local().account_limits(account).map_or(limits, |known| known.limits.over(&limits));
         let limiter = Limiter::new(Arc::new(known), env.clock.clone());
@@ -465,13 +478,15 @@ impl Boot {
             gates,
             &identity,
         );
-        let (admission, settings) = (cell.admission.clone(), cell.settings.clone());
+        let admission = cell.admission.clone();
+        let settings = cell.settings.clone();
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::runner(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
         bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, blueprint.capacity.bytes_per_second, &runner);
         let scrub_file = self.dir.join(SCRUB_FILE);
-        let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
+        let purges = Purges::default();
+        let capacity = blueprint.capacity.clone();
         Jobs {
             cx,
             node,

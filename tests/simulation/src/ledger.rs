@@ -141,7 +141,8 @@ impl Ledger {
     /// Records acknowledged retention.
     pub fn lock(&mut self, place: &Place, until: u64, now: u64) -> Result<(), String> {
         if let Some(version) = self.known.get_mut(place) {
-            (version.may_be_locked, version.locked_until) = (true, until);
+            version.may_be_locked = true;
+            version.locked_until = until;
         }
         self.check_lock(place, now)
     }

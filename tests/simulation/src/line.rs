@@ -139,9 +139,11 @@ impl Line {
     }
 
     fn send(&self, label: &str, change: impl FnOnce(&mut Side) + Send + 'static) {
-        let (connection, to) = (Arc::clone(&self.connection), self.end.other());
+        let connection = Arc::clone(&self.connection);
+        let to = self.end.other();
         let label = format!("#{} {label}", connection.number);
-        let (from, target) = (connection.host(self.end), connection.host(to));
+        let from = connection.host(self.end);
+        let target = connection.host(to);
         let of = Some((Arc::clone(&connection), self.end));
         let act = Act::End(Box::new(move || connection.change(to, change)));
         self.wires.send(Message { from, to: target, label, act, of });
@@ -256,7 +258,8 @@ pub async fn connect(wires: Wires, from: HostId, to: HostId, port: u16) -> io::R
     let number = wires.connection();
     let label = format!("#{number} connects");
     let slot = Arc::new(Mutex::new(Some(answer)));
-    let (over, of) = (wires.clone(), Arc::clone(&slot));
+    let over = wires.clone();
+    let of = Arc::clone(&slot);
     let start = Box::new(move |up: &Up| {
         let Some(answer) = of.lock().take() else { return };
         let Some(door) = up.door.get() else { return drop(answer.send(Err(ErrorKind::ConnectionRefused))) };

@@ -85,7 +85,9 @@ fn number(words: &[&str], name: &str, otherwise: u64) -> u64 {
 fn run(seed: u64, shown: bool) -> Result<(), String> {
     entropy::seed(seed);
     let report = world::run(seed, shown);
-    let (tally, weather, happened) = (report.tally, report.weather, report.events_of);
+    let tally = report.tally;
+    let weather = report.weather;
+    let happened = report.events_of;
     println!(
         "seed {seed} {weather:?} {:?}: trace {:016x} of {} events in {} simulated ms; {tally:?}; {happened:?}",
         report.bucket, report.hash, report.events, report.simulated_ms

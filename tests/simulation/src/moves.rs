@@ -79,7 +79,9 @@ struct Detached {
 
 impl Workers for Detached {
     fn start(&self, now: &Move, job: CopyAccount) -> Result<Reports, Failure> {
-        let (source, target, pace) = (self.register.link(&now.from), self.register.link(&now.to), self.pace.clone());
+        let source = self.register.link(&now.from);
+        let target = self.register.link(&now.to);
+        let pace = self.pace.clone();
         let stale_for = Duration::from_millis(self.register.rng.below(2) * self.register.rng.below(DEPOSED_MS));
         let (sender, reports) = watch::channel(None);
         tokio::runtime::Handle::current().spawn(async move {
@@ -164,7 +166,8 @@ impl Register {
     /// Has the copy that a move has left follow the account, or deletes it. Returns the copy if the next move is to go on from it.
     async fn look_after(&self, last: Option<&Move>, pace: &Pace) -> Option<Epoch> {
         let last = last.filter(|last| matches!(last.step, Step::Done { .. }))?;
-        let (home, copy) = (self.link(&last.to), self.link(&last.from));
+        let home = self.link(&last.to);
+        let copy = self.link(&last.from);
         // Decided by the move, so that all movers agree, as they do through the directory.
         let (looked, keeps) = match last.epoch.0 % 3 {
             0 => (discard_verified(&home, &copy, last.epoch, pace).await, None),
@@ -199,7 +202,9 @@ pub struct Movers {
 impl World {
     pub fn begin_moves(&mut self) {
         let state = Arc::new(Mutex::new(Registered { last: None, home: self.home.clone(), goes_on: true, done: 0 }));
-        let (rng, wires, book) = (Rng::from_seed(self.rng.u64()), self.wires.clone(), Arc::clone(&self.book));
+        let rng = Rng::from_seed(self.rng.u64());
+        let wires = self.wires.clone();
+        let book = Arc::clone(&self.book);
         self.movers = Some(Movers { register: Register { state, rng, wires, book }, running: Vec::new() });
     }
 

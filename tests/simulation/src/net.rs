@@ -261,7 +261,8 @@ impl Net {
             match message.act {
                 Act::Begin { refused, .. } if self.rng.below(2) == 0 => {
                     let label = format!("not connected: {}", message.label);
-                    let (from, to) = (message.to, message.from);
+                    let from = message.to;
+                    let to = message.from;
                     let message = Message { from, to, label, act: Act::End(refused), of: None };
                     self.enqueue(message, CONNECT_MS);
                 }
@@ -285,8 +286,10 @@ impl Net {
             && connection.tear()
         {
             for end in End::BOTH {
-                let (from, to) = (connection.host(end.other()), connection.host(end));
-                let (label, broken) = (format!("#{} breaks", connection.number), Arc::clone(connection));
+                let from = connection.host(end.other());
+                let to = connection.host(end);
+                let label = format!("#{} breaks", connection.number);
+                let broken = Arc::clone(connection);
                 let act = Act::End(Box::new(move || broken.break_at(end)));
                 self.enqueue(Message { from, to, label, act, of: None }, 1);
             }
@@ -316,7 +319,8 @@ type Answer = oneshot::Sender<Result<Response<Bytes>, ClientError>>;
 
 impl Transport for Uplink {
     fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let (from, wires) = (self.host, self.wires.clone());
+        let from = self.host;
+        let wires = self.wires.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map_err(|error| ClientError::Lost(error.to_string()))?.to_bytes();
@@ -336,7 +340,8 @@ impl Wires {
         let to = HostId::from(request.uri().port_u16().unwrap_or(PEER_PORT) - PEER_PORT);
         let label = format!("{} {}", request.uri().path(), digest(request.body()));
         let slot = Arc::new(Mutex::new(Some(answer)));
-        let (wires, of) = (self.clone(), Arc::clone(&slot));
+        let wires = self.clone();
+        let of = Arc::clone(&slot);
         let start = Box::new(move |up: &Up| {
             let Some(answer) = of.lock().take() else { return };
             match up.parts.get() {
@@ -357,7 +362,8 @@ impl Wires {
     }
 
     async fn serve(self, router: axum::Router, request: Request<Bytes>, link: (HostId, HostId), answer: Answer) {
-        let (moment, is_checkpoint) = (Moment::of(&request), request.uri().path() == "/raft/snapshot");
+        let moment = Moment::of(&request);
+        let is_checkpoint = request.uri().path() == "/raft/snapshot";
         let served = router.oneshot(request.map(axum::body::Body::from)).await;
         let response = match served {
             Ok(response) => response,

@@ -102,7 +102,8 @@ impl World {
         else {
             return Action::Wait;
         };
-        let (leads, joins) = (leads.replica.status(), joins.replica.status());
+        let leads = leads.replica.status();
+        let joins = joins.replica.status();
         let old_runs = !self.hosts[replacement.old - 1].retired;
         let all: Vec<_> = self.ids().into_iter().filter(|id| *id != replacement.old).collect();
         let parts: Vec<&Parts> = all.iter().filter_map(|id| self.hosts[id - 1].parts()).collect();
@@ -159,8 +160,10 @@ impl World {
         what: &'static str,
         work: impl FnOnce(Parts) -> F,
     ) -> Option<JoinHandle<()>> {
-        let (up, parts) = (self.hosts[leader - 1].up.as_ref()?, self.hosts[leader - 1].parts()?);
-        let (work, wires) = (work(parts.clone()), self.wires.clone());
+        let up = self.hosts[leader - 1].up.as_ref()?;
+        let parts = self.hosts[leader - 1].parts()?;
+        let work = work(parts.clone());
+        let wires = self.wires.clone();
         Some(up.runtime.spawn(async move {
             let done = work.await;
             wires.note(format_args!("node {leader} was asked to {what}: {done}"));

@@ -41,7 +41,8 @@ impl RouterHost {
         self.lives += 1;
         let up = Up::bare(now, mixed(self.seed ^ self.lives));
         let dial = Exchange { host: self.id, wires: wires.clone(), clock: up.clock.clone() };
-        let (env, saved) = (up.env.clone(), self.saved.lock().clone());
+        let env = up.env.clone();
+        let saved = self.saved.lock().clone();
         let router = up.runtime.block_on(async move {
             let upstreams = Upstreams::over(env.clone(), Arc::new(dial));
             Router::new(env, Domains::default(), saved, upstreams, Live::default())
@@ -58,7 +59,8 @@ impl RouterHost {
 
     /// Sends it a table that arrives after `delay` milliseconds.
     pub fn tell(&self, table: RoutingTable, delay: u64, wires: &Wires) {
-        let (running, saved) = (Weak::clone(&self.running), Arc::clone(&self.saved));
+        let running = Weak::clone(&self.running);
+        let saved = Arc::clone(&self.saved);
         let label = format!("table {}", table.version);
         let act = Act::End(Box::new(move || {
             // Its process has ended. The next one gets a table when it starts.
@@ -74,9 +76,12 @@ impl RouterHost {
 
 /// Serves a client's connection, as the router's listener does.
 fn door(router: &Arc<Router>) -> Door {
-    let (env, handler) = (router.env.clone(), Arc::clone(router).handler());
+    let env = router.env.clone();
+    let handler = Arc::clone(router).handler();
     Arc::new(move |line| {
-        let (env, handler, caller) = (env.clone(), handler.clone(), line.caller());
+        let env = env.clone();
+        let handler = handler.clone();
+        let caller = line.caller();
         Box::pin(async move {
             serve_connection(&env, line, address(S3_PORT, caller), &Options::new("s3"), handler).await;
         })

@@ -37,7 +37,8 @@ impl World {
     pub fn settle(&mut self) -> Result<(), String> {
         let mut seen: BTreeMap<HostId, Seen> = BTreeMap::new();
         self.until("repair does not end", |world| {
-            let (ids, nodes) = (world.ids(), world.node_count());
+            let ids = world.ids();
+            let nodes = world.node_count();
             ids.len() == nodes && ids.into_iter().filter(|id| world.is_settled(*id, &mut seen)).count() == nodes
         })?;
         for id in self.ids() {
@@ -55,7 +56,8 @@ impl World {
     /// because only the second is sure to have begun after the check did.
     fn is_settled(&self, id: HostId, seen: &mut BTreeMap<HostId, Seen>) -> bool {
         let Some(parts) = self.hosts[id - 1].parts() else { return false };
-        let (figures, seen) = (parts.figures.snapshot(), seen.entry(id).or_default());
+        let figures = parts.figures.snapshot();
+        let seen = seen.entry(id).or_default();
         let rots = matches!(self.weather, Weather::Disks | Weather::All | Weather::Long);
         if figures.census.ended != seen.last {
             *seen = Seen { last: figures.census.ended, censuses: seen.censuses + 1 };

@@ -75,7 +75,8 @@ fn key(client: &Client) -> &'static str {
 
 /// Puts an object, with COMPLIANCE retention if there is a date.
 async fn put(client: &mut Client, until: Option<u64>) -> Option<Place> {
-    let (key, content) = (key(client), new_content(client));
+    let key = key(client);
+    let content = new_content(client);
     let mut call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.book.content(content)));
     if let Some(until) = until {
         call = call.header("x-amz-object-lock-mode", "COMPLIANCE");
@@ -104,7 +105,8 @@ fn expect_past(client: &Client, until: Option<u64>, why: &Refusal) {
 
 /// Deletes a key, by a delete marker.
 async fn delete(client: &mut Client) {
-    let (key, begun) = (key(client), client.book.moment());
+    let key = key(client);
+    let begun = client.book.moment();
     let ended = client.ask("delete", Call::new(Method::DELETE, BUCKET, key)).await;
     if let Ended::Refused(why) = &ended {
         client.book.violation(format!("a deletion of {key} was refused: {why}"));
@@ -152,7 +154,8 @@ async fn remove(client: &mut Client, place: &Place) {
     }
     let (key, Reverse(id)) = place;
     let ended = client.ask("delete version", Call::new(Method::DELETE, BUCKET, key).query("versionId", id)).await;
-    let (moment, now) = (client.book.moment(), client.wall());
+    let moment = client.book.moment();
+    let now = client.wall();
     let right = match ended {
         Ended::Done(_) => {
             client.book.count(|tally| tally.versions_deleted += 1);

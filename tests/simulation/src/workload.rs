@@ -168,7 +168,8 @@ pub async fn list(client: &mut Client) {
     // Only a single page shows one state of the index, so most listings have one page.
     let max_keys = if client.env.rng.below(4) == 0 { Some(3) } else { None };
     let query = ListQuery { bucket: BUCKET, max_keys, ..ListQuery::default() };
-    let (mut token, mut after): (Option<String>, Option<String>) = (None, None);
+    let mut token: Option<String> = None;
+    let mut after: Option<String> = None;
     loop {
         let begun = client.book.moment();
         let page = client.session().list_page(&query, token.as_deref()).await;
@@ -189,7 +190,8 @@ pub async fn list(client: &mut Client) {
         if page.next.is_none() {
             return;
         }
-        (token, after) = (page.next, last);
+        token = page.next;
+        after = last;
     }
 }
 

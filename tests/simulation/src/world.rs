@@ -137,7 +137,9 @@ impl World {
         let memory = std::path::Path::new("/dev/shm");
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let wires = Wires::new(Rng::from_seed(rng.u64()), Trace::new(shown));
-        let (host_seed, client_seed, rotten) = (rng.u64(), rng.u64(), rng.below(SLOTS as u64));
+        let host_seed = rng.u64();
+        let client_seed = rng.u64();
+        let rotten = rng.below(SLOTS as u64);
         let (weather, bucket, sharing) = match Scenario::of(seed) {
             Some(_) => (Weather::Calm, BucketKind::Plain, Sharing::Off),
             None => (Weather::of(seed), BucketKind::of(seed), Sharing::of(seed)),
@@ -313,7 +315,9 @@ impl World {
             match (message.act, self.up(message.to)) {
                 (Act::Begin { start, .. }, Some(up)) => start(up),
                 (Act::Begin { refused, .. }, None) => {
-                    let (from, to, label) = (message.to, message.from, format!("refused: {}", message.label));
+                    let from = message.to;
+                    let to = message.from;
+                    let label = format!("refused: {}", message.label);
                     self.wires.send(Message { from, to, label, act: Act::End(refused), of: None });
                 }
                 (Act::End(end), _) => end(),

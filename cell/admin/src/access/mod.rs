@@ -43,7 +43,8 @@ pub(super) async fn explain(
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<AccessExplained>, AdminError> {
-    let (account, question) = (id(&account)?, json(&body)?);
+    let account = id(&account)?;
+    let question = json(&body)?;
     let deadline = admin.deadline();
     let view = admin.index.read(deadline).await?;
     view.account(account)?.ok_or(AdminError::NotFound)?;

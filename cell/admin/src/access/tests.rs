@@ -86,7 +86,8 @@ fn now() -> Instant {
 }
 
 fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
-    let (managed, sid) = (policy == Some("read"), policy.is_none().then(|| format!("s{number}")));
+    let managed = policy == Some("read");
+    let sid = policy.is_none().then(|| format!("s{number}"));
     let policy = policy.map(str::to_owned);
     AccessReason::Statement(cell::DecidingStatement { allows, holder, policy, managed, number, sid })
 }
@@ -94,7 +95,8 @@ fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: u
 #[test]
 fn the_statement_that_decides_is_named_with_its_policy() {
     let mut tenant = Tenant::new();
-    let (bob, bucket) = (|| PolicyHolder::User("bob".into()), || PolicyHolder::Bucket("b".into()));
+    let bob = || PolicyHolder::User("bob".into());
+    let bucket = || PolicyHolder::Bucket("b".into());
     let missing_in = |holder| AccessReason::NoStatement { missing_in: holder };
     let of_group = || statement(true, PolicyHolder::Group("dev".into()), Some("read"), 2);
     let user = || User("bob".into());
@@ -176,7 +178,8 @@ fn a_listing_asks_for_a_thousand_keys_unless_it_says_otherwise() {
 #[test]
 fn a_question_that_no_request_answers_is_refused_with_what_is_allowed() {
     let tenant = Tenant::new();
-    let (get, object) = ("s3:GetObject", Some("b/k"));
+    let get = "s3:GetObject";
+    let object = Some("b/k");
     for (action, resource, with, says) in [
         ("s3:GetObjects", object, None, ["s3:GetObjects", "s3:GetObjectTagging"]),
         ("iam:GetUser", None, None, ["iam:GetUser", "s3:GetObjectTagging"]),
@@ -226,7 +229,9 @@ fn policies_see_every_value_that_a_question_can_have() {
         let identity = Identity::User { account: account(1), path: "/".into(), name: "bob".into(), id: "1".into() };
         let identity = bulkhead_policy::Caller::Known(identity);
         let requester = Requester { identity, own, values: Box::new(given), policies: ParsedPolicies::default() };
-        let (requester, request, deadline) = (Arc::new(requester), RequestId(0), now());
+        let requester = Arc::new(requester);
+        let request = RequestId(0);
+        let deadline = now();
         let caller =
             Caller { account: account(1), requester, request, routed: None, deadline, admitted: None, call: None };
         assert!(judge_in_account(&caller, "s3:ListAllMyBuckets", "*").is_allowed(), "{name}");

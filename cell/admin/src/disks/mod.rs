@@ -67,7 +67,8 @@ impl Admin {
     ) -> Result<Json<NodeDisk>, AdminError> {
         let busy = |_| AdminError::Disk("the node is already adding or replacing a disk; retry later".into());
         let guard = Arc::clone(&self.disks.running).try_lock_owned().map_err(busy)?;
-        let ((done, result), stopping) = (oneshot::channel(), self.env.tasks.stopping());
+        let (done, result) = oneshot::channel();
+        let stopping = self.env.tasks.stopping();
         self.env.tasks.spawn("change disks", async move {
             let changed = stopping.run_until_cancelled(change).await;
             drop(guard);
@@ -96,7 +97,8 @@ impl Admin {
             Some(Outage::Failed(_) | Outage::Offline) if !self.has_index(&known) => {}
             None if refuses_writes && !self.has_index(&known) => {}
             None | Some(_) => {
-                let (node, state) = (self.node_name(), self.describe(&known).state.name());
+                let node = self.node_name();
+                let state = self.describe(&known).state.name();
                 return Err(AdminError::Disk(format!(
                     "{path} is already a disk of node {node} ({state}). To replace it, use `bulkhead disk replace`"
                 )));
@@ -115,7 +117,8 @@ impl Admin {
     }
 
     async fn replace_disk(self, wanted: ReplaceDisk) -> Result<NodeDisk, AdminError> {
-        let (ReplaceDisk { disk, with, shared_device }, node) = (wanted, self.node_name());
+        let ReplaceDisk { disk, with, shared_device } = wanted;
+        let node = self.node_name();
         let old = self.find_data_disk(&disk)?;
         let refuse = |why| Err(AdminError::Disk(why));
         let with = with.unwrap_or_else(|| disk.clone());
@@ -202,7 +205,8 @@ impl Admin {
 
     /// Returns the node's directory on an acceptable disk.
     async fn check_disk(&self, new: Candidate) -> Result<PathBuf, AdminError> {
-        let (mount, dir) = (new.mount.clone(), new.dir.clone());
+        let mount = new.mount.clone();
+        let dir = new.dir.clone();
         // Simulated disks are not directories.
         if self.env.tasks.simulated().is_some() {
             return Ok(mount);

@@ -57,7 +57,8 @@ impl Arrival {
         now: Instant,
     ) -> Self {
         let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
-        let (command, bytes) = (command.into(), wanted.iter().map(|(blob, _)| blob.len).sum());
+        let command = command.into();
+        let bytes = wanted.iter().map(|(blob, _)| blob.len).sum();
         Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), bytes, touched: now }
     }
 }

@@ -37,7 +37,8 @@ impl Moves {
         let catalogue = this.catalogue(&next.view, account_key.as_ref(), &next.found.parcel)?;
         let bodies = std::mem::take(&mut next.found.parcel.page.bodies);
         let bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
-        let (exported, blobs) = (this.exported(&next), next.found.blobs);
+        let exported = this.exported(&next);
+        let blobs = next.found.blobs;
         let mut shared = BTreeSet::new();
         for blob in &blobs {
             shared.extend(keys::sharing::blob(blob.id.into()).get(next.view.reader())?.map(|_| blob.id));
@@ -91,7 +92,9 @@ impl Moves {
             let id = hex_id(parcel.sources.get(&segment.blob).copied().unwrap_or(segment.blob).into());
             DescribedBlob { id, origin: hex_id(segment.blob.into()), len: stored.len, chunk_bytes: stored.chunk_bytes }
         });
-        let (size, modified, etag) = (object.len, object.modified, etag::show(&object.etag));
+        let size = object.len;
+        let modified = object.modified;
+        let etag = etag::show(&object.etag);
         Ok(Described { size, modified, etag, key, body, blobs: blobs.collect(), record: hex::encode(record) })
     }
 
@@ -103,8 +106,8 @@ impl Moves {
         lost: &[u128],
         key: BackupKey,
     ) -> Result<Receipt, MoveError> {
-        let (mut parcel, lost): (Parcel, BTreeSet<BlobId>) =
-            (format::decode(page)?, lost.iter().map(|id| (*id).into()).collect());
+        let mut parcel: Parcel = format::decode(page)?;
+        let lost: BTreeSet<BlobId> = lost.iter().map(|id| (*id).into()).collect();
         parcel.page.bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
         for row in parcel.page.buckets.iter_mut().flat_map(|bucket| &mut bucket.rows).filter(|_| !lost.is_empty()) {
             let layout =

@@ -42,7 +42,8 @@ struct Setup {
 impl Setup {
     async fn start() -> Self {
         let dir = TempDir::new().expect("a temporary directory");
-        let (env, blueprint) = (Env::system(), blueprint());
+        let env = Env::system();
+        let blueprint = blueprint();
         let disks = [1, 2, 3].map(|seed| FaultyDisk::new(seed, 1 << 40));
         let stores = chunk_stores(&disks, 4 << 20, stored_bytes(blueprint.sizes.chunk_bytes), &env).await;
         let cell = open_node(dir.path(), blueprint, stores[0].clone(), [7; 32], env).await;
@@ -74,7 +75,8 @@ impl Setup {
     }
 
     async fn back_up(&mut self) {
-        let (follower, mut position) = (backup::follower("chain"), Bytes::new());
+        let follower = backup::follower("chain");
+        let mut position = Bytes::new();
         self.moves.pin(account(1), follower.clone()).await.expect("pinned");
         loop {
             let page =

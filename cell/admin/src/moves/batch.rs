@@ -19,7 +19,9 @@ impl Moves {
     pub(super) async fn export_pages(&self, account: AccountId, wanted: ExportPages) -> Result<Batch, MoveError> {
         let ExportPages { follower, mut position, stored, pages_max, blob_bytes: blob_bytes_max } = wanted;
         let until = self.cell.env.clock.now() + BATCH_TIME;
-        let (mut pages, mut bytes, mut blob_bytes) = (Vec::new(), 0, 0);
+        let mut pages = Vec::new();
+        let mut bytes = 0;
+        let mut blob_bytes = 0;
         for _ in 0..pages_max.clamp(1, BATCH_PAGES_MAX) {
             let next = self.next_page(account, follower.clone(), (&position, &stored), false).await?;
             let exported = self.exported(&next);
@@ -40,9 +42,11 @@ impl Moves {
         if self.cell.chunks.is_room_scarce() {
             return Err(MoveError::DiskFull);
         }
-        let (this, mut seen) = (self.clone(), ahead.iter().map(|blob| blob.id).collect::<BTreeSet<_>>());
+        let this = self.clone();
+        let mut seen = ahead.iter().map(|blob| blob.id).collect::<BTreeSet<_>>();
         let predict = move |view: &IndexView| {
-            let (presence, mut blobs) = (residence::of(view.reader(), account)?.presence, Vec::new());
+            let presence = residence::of(view.reader(), account)?.presence;
+            let mut blobs = Vec::new();
             if presence != (Presence::Copy { began }) {
                 return Err(MoveError::from(Refusal::Presence(presence)));
             }
@@ -70,7 +74,8 @@ impl Moves {
             Err(MoveError::CodingBehind { .. } | MoveError::NoRawSpace { .. }) => return Ok(None),
             checked => checked?,
         }
-        let (mut leases, mut wanted) = (Vec::new(), Vec::new());
+        let mut leases = Vec::new();
+        let mut wanted = Vec::new();
         for blob in &blobs {
             let lease = self.cell.index.lease_blob(self.deadline()).await?;
             wanted.push((*blob, lease.blob()));
@@ -84,7 +89,8 @@ impl Moves {
     pub(super) async fn import_pages(&self, account: AccountId, sent: ImportPages) -> Result<ImportedPages, MoveError> {
         let ImportPages { began, step, position, pages, staged } = sent;
         let until = self.cell.env.clock.now() + BATCH_TIME;
-        let (mut from, mut imported) = (call::decode::<residence::Position>(&position)?, None);
+        let mut from = call::decode::<residence::Position>(&position)?;
+        let mut imported = None;
         for (count, page) in (1_usize..).zip(pages) {
             let parcel: Parcel = format::decode(self.key.verify(Message::Page, &page)?)?;
             let onto = Onto { from: std::mem::replace(&mut from, parcel.page.position.clone()), staged };

@@ -61,8 +61,8 @@ impl Moves {
     /// Whether the cell has no copy that needs a proof from elsewhere.
     pub(super) async fn is_provisional(&self, account: AccountId) -> Result<bool, MoveError> {
         let view = self.cell.index.read(self.deadline()).await?;
-        let (residence, feed) =
-            (residence::of(view.reader(), account)?, keys::feeds::feed(account).get(view.reader())?);
+        let residence = residence::of(view.reader(), account)?;
+        let feed = keys::feeds::feed(account).get(view.reader())?;
         Ok(!matches!(residence.presence, Presence::Copy { .. }) || residence.is_provisional(feed.as_ref()))
     }
 

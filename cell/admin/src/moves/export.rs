@@ -177,7 +177,8 @@ impl Builder<'_> {
                 }
                 done += 1;
             }
-            (next, done) = (number + 1, 0);
+            next = number + 1;
+            done = 0;
         }
         Ok((next, done))
     }
@@ -224,7 +225,9 @@ impl Builder<'_> {
     /// finish the current one.
     #[expect(clippy::type_complexity, reason = "used in one place")]
     fn following(&self, scan: &Scan) -> Result<(Vec<(Family, Bytes, Option<Scan>)>, Option<Scan>), StoreError> {
-        let (view, account, max) = (self.view, self.account, PAGE_ROWS_MAX);
+        let view = self.view;
+        let account = self.account;
+        let max = PAGE_ROWS_MAX;
         Ok(match scan {
             Scan::NotBegun => (Vec::new(), Some(Scan::Account { after: Bytes::new() })),
             Scan::Account { after } => {
@@ -235,7 +238,8 @@ impl Builder<'_> {
                 (rows.into_iter().map(row).collect(), then)
             }
             Scan::AccessKeys { after } => {
-                let (ids, mut rows) = (copy::access_keys(view, account, after, max)?, Vec::new());
+                let ids = copy::access_keys(view, account, after, max)?;
+                let mut rows = Vec::new();
                 for id in &ids {
                     rows.extend(credentials::rows_of(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
                     if let Some((_, _, reached)) = rows.last_mut() {
@@ -332,7 +336,8 @@ impl Builder<'_> {
         let fits = rows < PAGE_ROWS_MAX
             && ((rows < 3 || is_large) && taken < PAGE_BYTES_MAX || taken + bytes <= self.size.bytes_max());
         if fits {
-            (self.size.rows, self.size.bytes) = (rows + 1, taken + bytes);
+            self.size.rows = rows + 1;
+            self.size.bytes = taken + bytes;
         }
         fits
     }
@@ -374,7 +379,8 @@ impl Builder<'_> {
             upload.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
             format::encode(&upload)
         } else if family == parts::FAMILY {
-            let (mut part, (key, id)): (Part, _) = (format::decode(&value)?, uploads::parse(parts::upload(key))?);
+            let mut part: Part = format::decode(&value)?;
+            let (key, id) = uploads::parse(parts::upload(key))?;
             let upload = uploads::row(bucket, &key, id).get(self.view)?;
             let mut encryption = upload.and_then(|upload| upload.encryption);
             encryption.iter_mut().for_each(|encryption| encryption.origins.append(&mut part.origins));

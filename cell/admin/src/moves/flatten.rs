@@ -36,7 +36,8 @@ impl Moves {
         };
         let segments: Vec<_> = (0..object.len.div_ceil(PART_BYTES_MAX)).map(segment).collect();
         let sources = segments.iter().map(|segment| segment.blob).collect();
-        let (encryption, rng) = (Some(Encryption::new(TRANSFER_KEY, KeyKind::Account)), &self.cell.env.rng);
+        let encryption = Some(Encryption::new(TRANSFER_KEY, KeyKind::Account));
+        let rng = &self.cell.env.rng;
         let flat = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
         let secret = Some(self.key.wrap(rng, &Secret::random(rng)));
         Sent { record: format::encode(&flat).into(), sources, body: None, secret }
@@ -73,7 +74,8 @@ impl Moves {
         secret: Option<&Secret>,
         range: Range<u64>,
     ) -> Result<Option<Vec<u8>>, MoveError> {
-        let (chunks, mut plain) = (&self.cell.chunks, Vec::new());
+        let chunks = &self.cell.chunks;
+        let mut plain = Vec::new();
         for Run { source, offset, len } in object.runs(range) {
             let Some(source) = source else {
                 plain.extend((0..len).map(|_| 0_u8));

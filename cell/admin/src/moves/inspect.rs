@@ -97,7 +97,8 @@ fn plan(view: &IndexView, account: AccountId, from: Place, has_skipped: &mut boo
             (UNDO_LOG.to_owned(), after, rows)
         }
     };
-    let (mut chunks, mut bytes) = (Vec::new(), 0);
+    let mut chunks = Vec::new();
+    let mut bytes = 0;
     for (key, layout) in rows {
         let blobs = stored(view, layout)?;
         let first = blobs.first().map(|blob| BlobId::from(blob.id));
@@ -142,14 +143,18 @@ fn skip_shared(view: &IndexView, blobs: &[Blob], has_skipped: &mut bool) -> Resu
 
 /// The next shared blobs of the cell. Only the account's live blobs in the chunk store have a layout.
 fn shared_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<Rows, StoreError> {
-    let (family, prefix, mut found, mut bytes) = (keys::replays::FAMILY, keys::sharing::BLOBS, Vec::new(), 0);
+    let family = keys::replays::FAMILY;
+    let prefix = keys::sharing::BLOBS;
+    let mut found = Vec::new();
+    let mut bytes = 0;
     let mut cursor = view.reader().cursor(family);
     cursor.seek(&after.map_or_else(|| prefix.to_vec(), |(_, key)| [&prefix[..], key, &[0]].concat()))?;
     while let Some((rest, value)) = keys::within(&*cursor, &prefix) {
         if found.len() == INSPECTED_SHARED_BLOBS || bytes >= INSPECTED_BYTES {
             return Ok((found, false));
         }
-        let (blob, shared) = (blobs::blob(rest)?, format::decode::<SharedBlob>(value)?);
+        let blob = blobs::blob(rest)?;
+        let shared = format::decode::<SharedBlob>(value)?;
         let is_wanted = shared.account == account
             && shared.chunk_bytes > 0
             && sharing::live(view.reader(), account, blob)?.is_some();
@@ -175,7 +180,9 @@ fn bucket_rows(view: &IndexView, bucket: BucketId, after: Option<&RowKey>) -> Re
 
 /// The records of the undo log in the order of time, so that those which are added meanwhile are read too.
 fn undo_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Result<Rows, StoreError> {
-    let (family, times, mut found) = (keys::replays::FAMILY, keys::undo::times(account), Vec::new());
+    let family = keys::replays::FAMILY;
+    let times = keys::undo::times(account);
+    let mut found = Vec::new();
     let mut cursor = view.reader().cursor(family);
     cursor.seek(&after.map_or_else(|| times.clone(), |(_, key)| [&times[..], key, &[0]].concat()))?;
     let mut bytes = 0;

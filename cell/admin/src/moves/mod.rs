@@ -302,7 +302,8 @@ impl Moves {
 
     async fn status(&self, account: AccountId) -> Result<Status, MoveError> {
         let view = self.cell.index.read(self.deadline()).await?;
-        let (residence, usage) = (residence::of(view.reader(), account)?, view.account_totals(account)?.usage);
+        let residence = residence::of(view.reader(), account)?;
+        let usage = view.account_totals(account)?.usage;
         Ok(Status {
             presence: residence.presence,
             step: residence.step,
@@ -351,8 +352,11 @@ impl Moves {
     ) -> Result<Next, MoveError> {
         // A backup begins without a position.
         let read = |bytes: &[u8]| if bytes.is_empty() { Ok(Position::default()) } else { call::decode(bytes) };
-        let (from, next) = (read(position)?, read(stored)?.feed.map(|(entry, _)| entry));
-        let (name, before, key) = (follower.clone(), from.clone(), self.cell.cell_key.clone());
+        let from = read(position)?;
+        let next = read(stored)?.feed.map(|(entry, _)| entry);
+        let name = follower.clone();
+        let before = from.clone();
+        let key = self.cell.cell_key.clone();
         let page = move |view: &IndexView| {
             let found = export::page(view.reader(), account, &name, from)?;
             let proof = match (proves && found.is_last).then(|| proof::at_any_time(view.reader(), account, &key)) {

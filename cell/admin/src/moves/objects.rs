@@ -105,7 +105,8 @@ impl Moves {
         }
         let Incoming { bucket, key, mut object, sources, mut body } = incoming;
         let len = u32::try_from(object.len).unwrap_or(u32::MAX);
-        let (mut leases, mut blobs) = (Vec::new(), Vec::new());
+        let mut leases = Vec::new();
+        let mut blobs = Vec::new();
         let mut segments = match &object.layout {
             Layout::Inline(blob) => vec![Segment { blob: *blob, len: object.len, chunk_bytes: len }],
             Layout::Segments(segments) if segments.len() == sources.len() => segments.clone(),
@@ -131,7 +132,8 @@ impl Moves {
         if let Some((from, to)) = keys {
             let new = Recipher { from, to: Some(to.secret().clone()), blobs };
             body = body.map(|body| new.chunk((0, 0), body)).transpose()?;
-            (object.encryption, recipher) = (Some(to.encryption), Some(Arc::new(new)));
+            object.encryption = Some(to.encryption);
+            recipher = Some(Arc::new(new));
         } else if let Some(encryption) = &mut object.encryption {
             recipher = self.key_check(account, &encryption.kind, blobs.clone()).await?;
             if let Some((check, body)) = recipher.as_ref().zip(body.clone()) {
@@ -165,7 +167,8 @@ impl Moves {
             (Layout::Segments(segments), Some(encryption)) if segments.len() == sources.len() => (segments, encryption),
             _ => return Err(Refusal::NotImported.into()),
         };
-        let (mut leases, mut wanted) = (Vec::new(), Vec::new());
+        let mut leases = Vec::new();
+        let mut wanted = Vec::new();
         let mut imported = Vec::new();
         for (segment, source) in segments.iter_mut().zip(sources) {
             if let Entry::Vacant(entry) = local.entry(segment.blob) {

@@ -68,7 +68,8 @@ pub(super) fn find(
     account: AccountId,
     wanted: Segment,
 ) -> Result<Vec<(BlobId, Vec<BucketId>)>, StoreError> {
-    let (origin, mut found) = (wanted.blob, Vec::new());
+    let origin = wanted.blob;
+    let mut found = Vec::new();
     for blob in keys::sharing::origin(account, origin).get(view)?.into_iter().chain([origin]) {
         if let Some(shared) = sharing::live(view, account, blob)? {
             let is_same = shared.source(shared.origin).segment == wanted;

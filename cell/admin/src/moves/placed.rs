@@ -44,7 +44,8 @@ pub fn with<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowCh
         return Ok(Vec::new());
     }
     let (bucket, key, _) = keys::version_row(objects::FAMILY, &row.key)?;
-    let (family, prefix) = (versions::FAMILY.index, versions::versions_of(bucket, &key));
+    let family = versions::FAMILY.index;
+    let prefix = versions::versions_of(bucket, &key);
     let current = row.value.as_deref().map(format::decode::<Object>).transpose()?.map(|object| object.version().id);
     let first = entry.partition_point(|other| (other.family, &other.key[..]) < (family, &prefix[..]));
     let [mut replaced, mut left, mut marker] = [None; 3];

@@ -37,7 +37,8 @@ pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof,
 /// # Errors
 /// As [`of`].
 pub fn at_any_time(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof, MoveError> {
-    let (mut sum, mut rows) = (Sum::default(), 0);
+    let mut sum = Sum::default();
+    let mut rows = 0;
     let mut add = |family, key: &[u8], value: &[u8]| {
         sum.add(digest::leaf(family, key, value));
         rows += 1;

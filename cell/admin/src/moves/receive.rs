@@ -60,7 +60,8 @@ impl Moves {
             leases.push(self.cell.index.lease_blob(self.deadline()).await?);
         }
         let fresh = leases.iter().map(BlobLease::blob).collect();
-        let (replica, reusable) = (self.cell.index.replica().clone(), self.reusable(account));
+        let replica = self.cell.index.replica().clone();
+        let reusable = self.reusable(account);
         let mut staged = BTreeMap::new();
         if let Some(import) = onto.as_ref().and_then(|onto| onto.staged) {
             for (source, lease) in self.arrivals.claim(account, import, &parcel.sources.values().copied().collect()) {

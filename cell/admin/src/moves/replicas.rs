@@ -64,7 +64,8 @@ struct Source {
 
 /// The queues of the accounts that the cell serves.
 pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
-    let (mut cursor, mut found) = (view.reader().cursor(keys::replays::FAMILY), Vec::new());
+    let mut cursor = view.reader().cursor(keys::replays::FAMILY);
+    let mut found = Vec::new();
     cursor.seek(&queues::ALL)?;
     while let Some((rest, _)) = within(&*cursor, &queues::ALL).filter(|_| found.len() < QUEUES_MAX) {
         let (bucket, has_failed) = queues::of(rest)?;
@@ -92,7 +93,8 @@ fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreEr
 
 fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
     let prefix = queues::queue(BucketId(queue.bucket), queue.has_failed);
-    let (mut cursor, mut found) = (view.cursor(keys::replays::FAMILY), Vec::new());
+    let mut cursor = view.cursor(keys::replays::FAMILY);
+    let mut found = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
     while let Some((place, _)) = within(&*cursor, &prefix).filter(|_| found.len() < QUEUED_MAX) {
         found.push(Bytes::copy_from_slice(place));
@@ -148,7 +150,8 @@ impl Moves {
         let rules = keys::buckets::replication(id).get(view.reader())?;
         let rules = rules.map(|present| History::new(&record, &state.name, present));
         let source = Source { view, name: state.name, bucket, rules };
-        let (mut all, mut bytes) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut bytes = 0;
         for place in places {
             let (key, version) = queues::version(&place)?;
             let object =
@@ -226,7 +229,8 @@ impl Moves {
     pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
         let ReplicatedVersion { role, to, key, version, object: sent } =
             format::decode(self.key.verify(Message::Replica, replica)?)?;
-        let (view, role) = (self.serving(account).await?, role.caller(&self.cell, account)?);
+        let view = self.serving(account).await?;
+        let role = role.caller(&self.cell, account)?;
         let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
         let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;
         self.await_time(version.written(), view.time()?).await?;

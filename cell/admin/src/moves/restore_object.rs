@@ -229,7 +229,8 @@ impl Moves {
             ));
         };
         let KeyKind::Named(named) = &encryption.kind else { return Ok(None) };
-        let (id, account_key) = (named.key, self.cell.keyring.open(account, &stored).await?);
+        let id = named.key;
+        let account_key = self.cell.keyring.open(account, &stored).await?;
         if view.named_key(account, id)?.is_some_and(|key| key.versions.len() <= named.version as usize) {
             return Ok(Some(format!(
                 "a rotation of its KMS key {id} was lost in a recovery; rotate the key and restore again"
@@ -258,7 +259,8 @@ impl Moves {
         if let Layout::Inline(blob) = object.layout {
             return Ok(Some((None, view.inline_body(blob)?.len() as u64)));
         }
-        let (mut position, mut bytes) = (from, 0);
+        let mut position = from;
+        let mut bytes = 0;
         for Run { source, offset, len } in object.runs(from..object.len) {
             let own = source.and_then(|source| Some(Segment { blob: local(source.segment.blob)?, ..source.segment }));
             let Some(segment) = own else {

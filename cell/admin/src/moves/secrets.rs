@@ -85,7 +85,8 @@ impl TransferKey {
 impl Moves {
     /// Makes the secrets of an exported page readable for other cells.
     pub(super) async fn seal(&self, view: &IndexView, account: AccountId, page: &mut Page) -> Result<(), MoveError> {
-        let (own, rng) = (&self.cell.cell_key, &self.cell.env.rng);
+        let own = &self.cell.cell_key;
+        let rng = &self.cell.env.rng;
         // An account in its first cell has no row for its secret, so the secret goes with the record.
         let secret = accounts::secret(account);
         if has(page, &accounts::record(account).key) && !has(page, &secret.key) {
@@ -117,11 +118,13 @@ impl Moves {
     }
 
     fn reseal(&self, account: AccountId, page: &mut Page, from: &CellKey, to: &CellKey) -> Result<(), MoveError> {
-        let (rng, secret_row) = (&self.cell.env.rng, accounts::secret(account));
+        let rng = &self.cell.env.rng;
+        let secret_row = accounts::secret(account);
         for RowChange { family, key, value } in &mut page.rows {
             let Some(value) = value else { continue };
             if *family == credentials::FAMILY.index && CredentialTag::of(key) == Some(CredentialTag::Credential) {
-                let (id, credential): (_, Credential) = (credentials::access_key(&key[1..])?, format::decode(value)?);
+                let id = credentials::access_key(&key[1..])?;
+                let credential: Credential = format::decode(value)?;
                 let secret = from.open(&id, &credential).map_err(|_| MoveError::Secrets)?;
                 *value = encoded(&to.seal(rng, credential.account, &id, &secret));
             } else if *family == secret_row.family.index && *key == secret_row.key {
@@ -134,7 +137,8 @@ impl Moves {
 
     /// A page with the account's record and its keys, as this cell would export it.
     pub(super) async fn sample(&self, account: AccountId) -> Result<Bytes, MoveError> {
-        let (view, mut parcel) = (self.cell.index.read(self.deadline()).await?, Parcel::default());
+        let view = self.cell.index.read(self.deadline()).await?;
+        let mut parcel = Parcel::default();
         for key in [accounts::record(account).key, keys::encryption::account_key(account).key] {
             let value = bulkhead_replica::Reader::get(view.reader(), accounts::FAMILY, &key)?;
             parcel.page.rows.push(RowChange { family: accounts::FAMILY.index, key: key.into(), value });
@@ -145,9 +149,11 @@ impl Moves {
 
     /// Performs a dry-run import of a sample page, and checks that its account secret matches the local one.
     pub(super) async fn try_sample(&self, account: AccountId, page: &[u8]) -> Result<(), MoveError> {
-        let (view, mut parcel): (_, Parcel) = (self.cell.index.read(self.deadline()).await?, format::decode(page)?);
+        let view = self.cell.index.read(self.deadline()).await?;
+        let mut parcel: Parcel = format::decode(page)?;
         self.unseal(&view, account, &mut parcel.page).await?;
-        let (own, key) = (&self.cell.cell_key, accounts::secret(account).key);
+        let own = &self.cell.cell_key;
+        let key = accounts::secret(account).key;
         let sealed = parcel.page.rows.iter().find(|row| row.key == key).and_then(|row| row.value.as_ref());
         let sealed: AccountSecret = format::decode(sealed.ok_or(MoveError::Secrets)?)?;
         let is_same = own.open_account(account, &sealed) == Ok(own.of_account(view.reader(), account)?);

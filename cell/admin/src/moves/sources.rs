@@ -46,12 +46,13 @@ pub(super) fn page(view: &IndexView, after: Option<AccountId>) -> Result<Sources
 }
 
 pub(super) fn queues_of(view: &IndexView, account: AccountId) -> Result<Vec<Queue>, StoreError> {
-    let (mut found, owned) = (Vec::new(), buckets::of_owner(account));
+    let mut found = Vec::new();
+    let owned = buckets::of_owner(account);
     if view.is_withheld(account)? {
         return Ok(found);
     }
-    let (mut names, mut versions) =
-        (view.reader().cursor(buckets::FAMILY), view.reader().cursor(keys::replays::FAMILY));
+    let mut names = view.reader().cursor(buckets::FAMILY);
+    let mut versions = view.reader().cursor(keys::replays::FAMILY);
     names.seek(&owned)?;
     while let Some((name, _)) = within(&*names, &owned).filter(|_| found.len() < QUEUES_MAX) {
         if let Some(bucket) = view.bucket(&buckets::name(name)?)? {

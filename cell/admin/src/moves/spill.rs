@@ -59,7 +59,8 @@ impl Moves {
         if self.cell.has_inline_room()? {
             return Ok(());
         }
-        let (mut spilled, mut bodies) = (Spilled::default(), page.bodies.drain(..).collect::<BTreeMap<_, _>>());
+        let mut spilled = Spilled::default();
+        let mut bodies = page.bodies.drain(..).collect::<BTreeMap<_, _>>();
         for row in page.buckets.iter_mut().flat_map(|bucket| &mut bucket.rows) {
             if let Some(value) = &mut row.value
                 && copy::is_object(keys::family(row.family)?, &row.key)?

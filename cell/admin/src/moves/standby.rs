@@ -152,7 +152,8 @@ pub fn unsent(view: &dyn Reader, account: AccountId, from: Position) -> Result<U
             }
             done += 1;
         }
-        (next, done) = (number + 1, 0);
+        next = number + 1;
+        done = 0;
     }
     let next = (!entries.is_empty()).then(|| call::encode(&Position { feed: Some((next, done)), ..from }));
     Ok(Unsent { changes, next })
@@ -160,8 +161,10 @@ pub fn unsent(view: &dyn Reader, account: AccountId, from: Position) -> Result<U
 
 /// Describes a changed row in a tenant's terms. Returns `None` for rows that need no separate entry.
 fn describe(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
-    let (family, happened) = (keys::family(row.family)?, if row.value.is_some() { "written" } else { "deleted" });
-    let (mut bucket, mut version) = (None, None);
+    let family = keys::family(row.family)?;
+    let happened = if row.value.is_some() { "written" } else { "deleted" };
+    let mut bucket = None;
+    let mut version = None;
     let (what, name) = match subject(family, &row.key)? {
         Subject::Cell => return Ok(None),
         Subject::Account(_) if copy::is_message(family, &row.key) => return message(view, entry, row).map(Some),

@@ -243,7 +243,8 @@ impl Admission {
             over: BTreeMap::new(),
             admitted: 0,
         };
-        let (answered, failed) = (AtomicU64::new(0), AtomicU64::new(0));
+        let answered = AtomicU64::new(0);
+        let failed = AtomicU64::new(0);
         Self(Arc::new(Shared { clock, enabled, answered, failed, state: Mutex::new(state) }))
     }
 
@@ -416,7 +417,8 @@ impl Shared {
     }
 
     fn join(shared: &Arc<Self>, claim: Claim, waiting: Waiting) -> Option<QueuePosition> {
-        let (now, mut state) = (waiting.since, shared.state.lock());
+        let now = waiting.since;
+        let mut state = shared.state.lock();
         let shard = state.shard(claim.account);
         let (position, gone) = match state.queue.join(claim, &shard, waiting) {
             Joined::Waits(position) => (Some(position), None),
@@ -437,7 +439,8 @@ impl Shared {
     /// once, which takes the lock.
     fn dispatch(shared: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, now: Instant) {
         let mut told = Vec::new();
-        let (patience, limit) = (state.codel.patience(now), state.adaptive.limit(now));
+        let patience = state.codel.patience(now);
+        let limit = state.adaptive.limit(now);
         let is_late = |waiting: &Waiting| now.saturating_duration_since(waiting.since) > patience;
         if state.queue.is_shared() {
             while let Some(late) = state.queue.next_late(is_late) {

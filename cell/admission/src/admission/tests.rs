@@ -178,7 +178,9 @@ async fn a_slow_client_holds_nothing() {
 async fn a_body_that_comes_at_once_has_its_first_piece_written_without_another_turn() {
     let gate = gate();
     let passes = async |cost| AdmittedRequest::enter(&gate, ask(&gate, 1, cost)).await.expect("room");
-    let (enough, little, slow) = (passes(16).await, passes(4).await, passes(16).await);
+    let enough = passes(16).await;
+    let little = passes(4).await;
+    let slow = passes(16).await;
     slow.park();
     let _others = (fill(&gate, 1).await, fill(&gate, 2).await);
     let before = gate.load().held;
@@ -198,7 +200,8 @@ async fn a_body_that_comes_at_once_has_its_first_piece_written_without_another_t
 async fn a_body_that_comes_at_once_does_not_lose_its_turn_to_one_that_waits() {
     let gate = gate();
     let passes = async || AdmittedRequest::enter(&gate, ask(&gate, 1, 16)).await.expect("room");
-    let (at_once, slow) = (passes().await, passes().await);
+    let at_once = passes().await;
+    let slow = passes().await;
     slow.park();
     let _others = (fill(&gate, 1).await, fill(&gate, 2).await);
     let mut waits = pin!(slow.stage(Cost::units_of(16)));
@@ -271,8 +274,10 @@ async fn a_time_in_which_nothing_ends_refuses_nobody() {
 async fn under_a_load_that_lasts_waiting_is_short_and_who_asks_seldom_is_not_refused() {
     let gate = gate();
     // The gate admits 64 at a time, for 50 ms each: 1,280 a second. Two busy accounts ask for 2,000.
-    let (works, begun) = (Duration::from_millis(50), gate.now());
-    let (mut busy, mut quiet) = (JoinSet::new(), JoinSet::new());
+    let works = Duration::from_millis(50);
+    let begun = gate.now();
+    let mut busy = JoinSet::new();
+    let mut quiet = JoinSet::new();
     for at in 0..5_000_u64 {
         for account in [1, 3] {
             let one = arrive(&gate, account, works);
@@ -291,7 +296,8 @@ async fn under_a_load_that_lasts_waiting_is_short_and_who_asks_seldom_is_not_ref
     assert!(served >= 960 * 4, "{served} were served");
     let mut waits: Vec<_> = busy.iter().filter(|(late, _)| *late).filter_map(|(_, one)| one.ok()).collect();
     waits.sort_unstable();
-    let (middle, most) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+    let middle = waits[waits.len() / 2];
+    let most = waits[waits.len() - 1];
     // The last few waiting requests are not refused.
     assert!(most <= QUEUE_AGE_BUSY * 3 / 2 && middle >= QUEUE_AGE_BUSY / 5, "{middle:?}, {most:?}");
 }
@@ -327,7 +333,8 @@ type Seen = Result<Duration, AdmissionError>;
 #[tokio::test(start_paused = true)]
 async fn an_account_that_is_alone_on_a_slow_disk_is_not_refused_and_is_in_nobodys_way() {
     let gate = gate();
-    let (fast, slow) = (Duration::from_millis(30), Duration::from_millis(300));
+    let fast = Duration::from_millis(30);
+    let slow = Duration::from_millis(300);
     busy(&gate, 1, 64, fast, gate.now() + Duration::from_secs(5)).await;
     // Ten times slower: the limit shrinks to its minimum, three requests are executed at a time, and the last of 64 waits for 6
     // s.

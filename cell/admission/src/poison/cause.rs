@@ -25,9 +25,11 @@ struct Kills {
 /// # Errors
 /// When a file cannot be read or written, or the signal handler cannot be installed.
 pub fn arm(dir: &Path) -> io::Result<bool> {
-    let (aborted, kills) = (dir.join("aborted"), dir.join(KILLS));
+    let aborted = dir.join("aborted");
+    let kills = dir.join(KILLS);
     let ended_itself = std::fs::metadata(&aborted).is_ok_and(|file| file.len() > 0);
-    let (before, now) = (Kills::saved(&kills), Kills::now());
+    let before = Kills::saved(&kills);
+    let now = Kills::now();
     let out_of_memory = match (&before, &now) {
         (Some(before), Some(now)) => before.boot == now.boot && before.count < now.count,
         (None, _) | (_, None) => false,

@@ -146,7 +146,9 @@ struct Seen {
 
 impl Seen {
     fn refused(&self, hash: u64, scope: Scope, time: std::time::Duration) -> QuarantinedShape {
-        let (account, operation, crashes) = (self.account, self.operation.clone(), self.crashes);
+        let account = self.account;
+        let operation = self.operation.clone();
+        let crashes = self.crashes;
         QuarantinedShape { hash, account, operation, crashes, until: self.last.plus(time), scope }
     }
 }

@@ -306,7 +306,8 @@ mod tests {
 
     #[test]
     fn a_poison_request_ends_one_node_then_another_and_no_third() {
-        let (clock, dirs) = (Clock::manual(START), [dir(), dir(), dir()]);
+        let clock = Clock::manual(START);
+        let dirs = [dir(), dir(), dir()];
         let first = open(&dirs[0], 1, &clock, false);
         let _gone = ManuallyDrop::new([first.enter(&shape(1)).ok(), first.enter(&shape(2)).ok()]);
         let first = open(&dirs[0], 1, &clock, true);
@@ -333,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_request_that_is_executed_and_does_no_harm_is_no_suspect_any_more() {
-        let (clock, dirs) = (Clock::manual(START), [dir(), dir()]);
+        let clock = Clock::manual(START);
+        let dirs = [dir(), dir()];
         let first = open(&dirs[0], 1, &clock, false);
         let crash = |node, at| Crash { node: NodeId(node), at, shapes: vec![shape(1)] };
         first.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
@@ -349,7 +351,8 @@ mod tests {
 
     #[test]
     fn what_was_not_executed_stays_suspected() {
-        let (clock, dir) = (Clock::manual(START), dir());
+        let clock = Clock::manual(START);
+        let dir = dir();
         let node = open(&dir, 1, &clock, false);
         let crash = |node, at| Crash { node: NodeId(node), at, shapes: vec![shape(1)] };
         node.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
@@ -360,7 +363,8 @@ mod tests {
 
     #[test]
     fn suspects_are_executed_one_at_a_time_and_clear_themselves() {
-        let (clock, dir) = (Clock::manual(START), dir());
+        let clock = Clock::manual(START);
+        let dir = dir();
         let node = open(&dir, 1, &clock, false);
         let shape = |exact| Shape { kind: 70 + exact, ..shape(exact) };
         let crashes = [2, 3].map(|node| Crash { node: NodeId(node), at: START, shapes: vec![shape(1), shape(2)] });
@@ -385,7 +389,8 @@ mod tests {
 
     #[test]
     fn an_operator_lets_go_of_a_shape_on_all_nodes() {
-        let (clock, dirs) = (Clock::manual(START), [dir(), dir()]);
+        let clock = Clock::manual(START);
+        let dirs = [dir(), dir()];
         let first = open(&dirs[0], 1, &clock, false);
         let crashes = [1, 2].map(|node| Crash { node: NodeId(node), at: START, shapes: vec![shape(1)] });
         first.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
@@ -399,7 +404,8 @@ mod tests {
 
     #[test]
     fn a_node_that_was_killed_from_outside_blames_nobody() {
-        let (clock, dir) = (Clock::manual(START), dir());
+        let clock = Clock::manual(START);
+        let dir = dir();
         let killed = open(&dir, 1, &clock, false);
         let _gone = ManuallyDrop::new(killed.enter(&shape(1)).ok());
         let next = open(&dir, 1, &clock, false);
@@ -408,7 +414,8 @@ mod tests {
 
     #[test]
     fn noting_a_request_waits_for_no_disk() {
-        let (clock, dir) = (Clock::manual(START), dir());
+        let clock = Clock::manual(START);
+        let dir = dir();
         // Takes every write, and fails every sync.
         let (slots, _) = Slots::open(Path::new("/dev/null")).expect("Linux has it");
         let poison = Poison::remembering(slots, dir.path(), NodeId(1), clock);

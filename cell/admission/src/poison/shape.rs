@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn headers_in_another_order_are_the_same_request() {
-        let (range, sum) = (("range", "0-1"), ("x-amz-checksum-mode", "ENABLED"));
+        let range = ("range", "0-1");
+        let sum = ("x-amz-checksum-mode", "ENABLED");
         let [first, again] = [[range, sum], [sum, range]].map(|headers| shape(1, "GetObject", "/b/k", &headers));
         assert_eq!(first, again);
     }

@@ -111,7 +111,9 @@ fn decode(bytes: &[u8]) -> Option<(u64, Shape)> {
     }
     let operation = bytes[NUMBERS * 8..][..OPERATION_BYTES].split(|byte| *byte == 0).next().unwrap_or_default();
     let operation = std::str::from_utf8(operation).ok()?.to_owned();
-    let (account, exact, kind) = (AccountId::new(number(1)?).ok()?, number(2)?, number(3)?);
+    let account = AccountId::new(number(1)?).ok()?;
+    let exact = number(2)?;
+    let kind = number(3)?;
     Some((sequence, Shape { account, operation, exact, kind }))
 }
 
@@ -155,7 +157,9 @@ mod tests {
         let dir = TempDir::new().expect("a temporary directory");
         let (slots, left) = open(&dir);
         assert_eq!(left, []);
-        let (first, ended, last) = (slots.note(&shape(1)), slots.note(&shape(2)), slots.note(&shape(3)));
+        let first = slots.note(&shape(1));
+        let ended = slots.note(&shape(2));
+        let last = slots.note(&shape(3));
         drop(ended);
         // The process crashes: no destructor runs.
         let _gone = std::mem::ManuallyDrop::new((first, last));

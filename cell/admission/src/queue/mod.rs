@@ -272,7 +272,8 @@ impl<T> FairQueue<T> {
         }
         let joined = &mut self.queues[queue];
         if joined.entries.is_empty() {
-            (joined.credit, joined.round) = (joined.credit_in(self.round), self.round);
+            joined.credit = joined.credit_in(self.round);
+            joined.round = self.round;
             // The queues of an account that already waits keep their order.
             if is_alone { self.turns.push_front(queue) } else { self.turns.push_back(queue) }
         }
@@ -390,7 +391,8 @@ impl<T> FairQueue<T> {
         self.round += rounds;
         for queue in &self.turns {
             let queue = &mut self.queues[*queue];
-            (queue.credit, queue.round) = (queue.credit_in(self.round), self.round);
+            queue.credit = queue.credit_in(self.round);
+            queue.round = self.round;
         }
     }
 

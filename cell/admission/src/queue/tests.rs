@@ -24,7 +24,8 @@ impl<T> FairQueue<T> {
 
 /// Accounts that share no queue.
 fn strangers(count: usize) -> Vec<AccountId> {
-    let (mut taken, mut found) = (HashSet::new(), Vec::new());
+    let mut taken = HashSet::new();
+    let mut found = Vec::new();
     for account in (0..100_000).map(account) {
         if shuffle_shard(account).iter().all(|queue| !taken.contains(queue)) {
             taken.extend(shuffle_shard(account));
@@ -290,7 +291,8 @@ proptest! {
     /// No request is lost or served twice, and every waiting request is served.
     #[test]
     fn as_a_bag_does(steps in prop::collection::vec(step(), 1..400)) {
-        let (mut queue, mut model) = (FairQueue::default(), Vec::<(QueuePosition, Claim, usize)>::new());
+        let mut queue = FairQueue::default();
+        let mut model = Vec::<(QueuePosition, Claim, usize)>::new();
         for (at, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Join { account, cost } => {
@@ -349,7 +351,8 @@ proptest! {
         let slack = |at: usize| 2.0 * (QUEUE_QUANTUM as f64 + (shapes[at].1 * QUEUES_PER_ACCOUNT as u64) as f64);
         for one in 0..claims.len() {
             for other in 0..claims.len() {
-                let (ahead, bound) = (share(one) - share(other), slack(one) + slack(other));
+                let ahead = share(one) - share(other);
+                let bound = slack(one) + slack(other);
                 prop_assert!(ahead <= bound, "{one} is {ahead} ahead of {other}, and may be {bound}: {spent:?}");
             }
         }

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn a_bucket_lets_a_burst_through_and_then_its_rate() {
-        let (rate, mut now) = (rate(100, WHOLE / 2), Clock::system().now());
+        let rate = rate(100, WHOLE / 2);
+        let mut now = Clock::system().now();
         let mut bucket = Bucket::full(rate, now);
         let mut taken = 0;
         while bucket.take(1) {
@@ -128,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_debt_is_paid_off_before_anything_is_let_through() {
-        let (rate, now) = (rate(1_000, WHOLE), Clock::system().now());
+        let rate = rate(1_000, WHOLE);
+        let now = Clock::system().now();
         let mut bucket = Bucket::full(rate, now);
         bucket.charge(6_000);
         assert!(bucket.is_empty());
@@ -141,7 +143,8 @@ mod tests {
 
     #[test]
     fn however_small_the_share_one_request_passes_now_and_then() {
-        let (rate, now) = (rate(1, WHOLE / 30), Clock::system().now());
+        let rate = rate(1, WHOLE / 30);
+        let now = Clock::system().now();
         let mut bucket = Bucket::full(rate, now);
         assert!(bucket.take(1));
         bucket.refill(rate, now + Duration::from_secs(31));
@@ -156,7 +159,9 @@ mod tests {
         ) {
             let begun = Clock::system().now();
             let first = rate(per_second, WHOLE);
-            let (mut bucket, mut now, mut passed) = (Bucket::full(first, begun), begun, 0u64);
+            let mut bucket = Bucket::full(first, begun);
+            let mut now = begun;
+            let mut passed = 0u64;
             for (pause, share, asked) in steps {
                 now += Duration::from_millis(pause);
                 bucket.refill(rate(per_second, share), now);

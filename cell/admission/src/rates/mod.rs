@@ -96,7 +96,8 @@ impl Limiter {
         }
         // Reads the limits first: they may have been raised.
         self.look_up(account)?;
-        let (now, nodes) = (self.0.clock.now(), self.nodes());
+        let now = self.0.clock.now();
+        let nodes = self.nodes();
         let mut table = self.0.table.lock();
         let Some(entry) = table.accounts.get_mut(&account) else { return Ok(()) };
         entry.reject_early(class, nodes, now).map_err(LimitError::Over)
@@ -121,7 +122,8 @@ impl Limiter {
         items: u64,
         is_retry: bool,
     ) -> Result<(), LimitError> {
-        let (now, nodes) = (self.0.clock.now(), self.nodes());
+        let now = self.0.clock.now();
+        let nodes = self.nodes();
         let mut table = self.0.table.lock();
         let entry = table.accounts.get_mut(&account).ok_or(LimitError::TooManyAccounts)?;
         entry.add_items(class, items, is_retry, nodes, now).map_err(LimitError::Over)
@@ -148,7 +150,8 @@ impl Limiter {
     ) -> Result<Permit, LimitError> {
         for _ in 0..2 {
             self.look_up(account)?;
-            let (now, nodes) = (self.0.clock.now(), self.nodes());
+            let now = self.0.clock.now();
+            let nodes = self.nodes();
             let mut table = self.0.table.lock();
             // A round that ended meanwhile may have removed the account as idle.
             let Some(entry) = table.accounts.get_mut(&account) else { continue };
@@ -204,7 +207,8 @@ impl Limiter {
         match table.accounts.entry(account) {
             Entry::Occupied(known) => {
                 let known = known.into_mut();
-                (known.limits, known.looked_up) = (limits, now);
+                known.limits = limits;
+                known.looked_up = now;
                 known
             }
             Entry::Vacant(vacant) => {
@@ -222,7 +226,8 @@ impl Limiter {
 
     /// Ends a round. Returns the demand of the accounts closest to a limit, and forgets idle accounts.
     fn close_round(&self) -> Vec<(AccountId, PerDimension)> {
-        let (now, nodes) = (self.0.clock.now(), self.nodes());
+        let now = self.0.clock.now();
+        let nodes = self.nodes();
         let mut table = self.0.table.lock();
         let time = table.closed.map_or(Duration::from_secs(1), |closed| now.saturating_duration_since(closed));
         table.closed = Some(now);
@@ -242,7 +247,8 @@ impl Limiter {
 
     /// Handles the demand that a peer reports. Returns the part of this node's share that the peer may use, per account.
     fn lend(&self, peer: NodeId, demands: Vec<(AccountId, PerDimension)>) -> Vec<(AccountId, PerDimension)> {
-        let (now, nodes) = (self.0.clock.now(), self.nodes());
+        let now = self.0.clock.now();
+        let nodes = self.nodes();
         let mut loans = Vec::new();
         for (account, demand) in &demands {
             // An account without requests here is tracked as long as its share is lent.
@@ -362,7 +368,8 @@ impl Permit {
 
     /// Returns how many bytes per second the account may use on this node.
     fn charge(&self, dimension: Dimension, bytes: u64, prepaid: u64) -> Option<u64> {
-        let (now, nodes) = (self.limiter.0.clock.now(), self.limiter.nodes());
+        let now = self.limiter.0.clock.now();
+        let nodes = self.limiter.nodes();
         let mut table = self.limiter.0.table.lock();
         let entry = table.accounts.get_mut(&self.account)?;
         Some(entry.charge(dimension, bytes, prepaid, nodes, now))
@@ -372,7 +379,8 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let left = std::mem::take(&mut self.flowing.get_mut().prepaid);
-        let (now, nodes) = (self.limiter.0.clock.now(), self.limiter.nodes());
+        let now = self.limiter.0.clock.now();
+        let nodes = self.limiter.nodes();
         if let Some(entry) = self.limiter.0.table.lock().accounts.get_mut(&self.account) {
             if !*self.is_parked.get_mut() {
                 entry.leave();

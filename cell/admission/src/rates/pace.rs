@@ -42,7 +42,8 @@ mod tests {
     /// How long a body takes if its client sends as fast as allowed.
     fn takes(bytes: u64, per_second: u64) -> Duration {
         let begun = Clock::system().now();
-        let (mut pace, mut now) = (UploadPacer::begin(begun - Duration::from_secs(60)), begun);
+        let mut pace = UploadPacer::begin(begun - Duration::from_secs(60));
+        let mut now = begun;
         for _ in 0..bytes / FRAME {
             now += pace.came(FRAME, per_second, now);
         }

@@ -100,7 +100,8 @@ fn need(demand: u32, limit: u64) -> u64 {
 /// gets its need and an equal part of the rest, so that traffic can move to any node. Otherwise each gets the floor, and the
 /// rest is divided by demand.
 pub fn lend(nodes: u32, own: u32, others: &[u32], limit: u64) -> Vec<Share> {
-    let (equal, floor) = (u64::from(equal(nodes)), u64::from(floor(nodes)));
+    let equal = u64::from(equal(nodes));
+    let floor = u64::from(floor(nodes));
     let all = u64::from(own) + others.iter().map(|demand| u64::from(*demand)).sum::<u64>();
     if all == 0 {
         return vec![0; others.len()];
@@ -235,7 +236,8 @@ mod tests {
     #[test]
     fn a_loan_ends_at_the_borrower_before_it_ends_at_the_lender() {
         let now = Clock::system().now();
-        let (mut lender, mut borrower) = (Ledger::default(), Ledger::default());
+        let mut lender = Ledger::default();
+        let mut borrower = Ledger::default();
         let lent = lender.lend(NodeId(2), [200_000; DIMENSIONS], 3, now);
         borrower.borrow(NodeId(1), lent, now);
         let shares = |at| {

@@ -34,7 +34,8 @@ impl Cell {
     /// One round: every node asks every other.
     fn exchange(&self) {
         for (node, limiter) in self.nodes.iter().enumerate() {
-            let (asked, demands) = (limiter.0.clock.now(), limiter.close_round());
+            let asked = limiter.0.clock.now();
+            let demands = limiter.close_round();
             for (peer, other) in self.nodes.iter().enumerate().filter(|(peer, _)| *peer != node) {
                 let loans = other.lend(NodeId(node as u64 + 1), demands.clone());
                 limiter.borrow(NodeId(peer as u64 + 1), loans, asked);
@@ -92,7 +93,8 @@ async fn the_share_follows_the_traffic_and_comes_back_when_peers_fall_silent() {
     let cell = Cell::of(3, fifty()).await;
     cell.offer(&[500, 0, 0], 5).await;
     let share = |cell: &Cell| {
-        let (now, table) = (cell.nodes[0].0.clock.now(), cell.nodes[0].0.table.lock());
+        let now = cell.nodes[0].0.clock.now();
+        let table = cell.nodes[0].0.table.lock();
         table.accounts[&account(1)].ledger.share(Dimension::Writes, 3, now)
     };
     assert!(share(&cell) > WHOLE * 9 / 10, "{}", share(&cell));

@@ -87,13 +87,15 @@ impl Direct {
         }
         let mut staging = self.staging.lock();
         let area = staging.area();
-        let (mut filled, mut at) = (0, offset);
+        let mut filled = 0;
+        let mut at = offset;
         for buffer in buffers {
             let mut rest: &[u8] = buffer;
             while !rest.is_empty() {
                 let (taken, left) = rest.split_at(rest.len().min(area.len() - filled));
                 area[filled..][..taken.len()].copy_from_slice(taken);
-                (filled, rest) = (filled + taken.len(), left);
+                filled = filled + taken.len();
+                rest = left;
                 if filled == area.len() {
                     if !self.write(area, at, at == offset)? {
                         return Ok(false);

@@ -476,7 +476,8 @@ impl DiskFile for FaultyFile {
             return outcome;
         }
         state.syncs += 1;
-        let (failed, rng) = (outcome.is_err(), state.rng.clone());
+        let failed = outcome.is_err();
+        let rng = state.rng.clone();
         self.content.lock().write_back(|| !failed || rng.below(2) == 0);
         outcome
     }
@@ -488,7 +489,8 @@ impl DiskFile for FaultyFile {
         let Some(touched) = sectors(position(range.start)?, end) else { return Ok(()) };
         // As in a kernel, dirty sectors stay cached.
         for sector in touched.filter(|sector| !dirty.contains(sector)) {
-            let (from, to) = (sector * SECTOR, ((sector + 1) * SECTOR).min(memory.len()));
+            let from = sector * SECTOR;
+            let to = ((sector + 1) * SECTOR).min(memory.len());
             let durable = to.min(medium.len()).max(from);
             memory[from..to].fill(0);
             memory[from..durable].copy_from_slice(&medium[from..durable]);
@@ -511,7 +513,8 @@ impl DiskFile for FaultyFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.enter(|_| None)?;
         let content = &mut *self.content.lock();
-        let (len, before) = (position(len)?, content.memory.len());
+        let len = position(len)?;
+        let before = content.memory.len();
         resize(&mut content.memory, len);
         content.dirty.retain(|sector| sector * SECTOR < len);
         content.dirty.extend(sectors(before, len).into_iter().flatten());

@@ -260,7 +260,8 @@ impl Disk for LinkedDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let (disk, file) = (self.disk()?, format!("{:032x}", self.links.rng.u128()));
+        let disk = self.disk()?;
+        let file = format!("{:032x}", self.links.rng.u128());
         disk.check()?;
         self.link(name, &file)?;
         self.links.sync()?;

@@ -158,7 +158,8 @@ impl DiskFile for RealFile {
         {
             return Ok(());
         }
-        let (mut rest, mut offset) = (buffers, offset);
+        let mut rest = buffers;
+        let mut offset = offset;
         while rest.iter().any(|buffer| !buffer.is_empty()) {
             let count = rest.len().min(BUFFERS_PER_WRITE_MAX);
             match rustix::io::pwritev(&self.file, &rest[..count], offset) {
@@ -269,7 +270,8 @@ mod tests {
     fn an_uncached_read_returns_exactly_its_range() {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(dir.path()).expect("free");
-        let (file, data) = (disk.create("a", 16_384).expect("created"), crate::tests::bytes(1, 16_384));
+        let file = disk.create("a", 16_384).expect("created");
+        let data = crate::tests::bytes(1, 16_384);
         file.write_at(&mut [IoSlice::new(&data)], 0).expect("written");
         for file in [file, disk.open("a").expect("there")] {
             for (len, offset) in [(16_384, 0_usize), (5_000, 4_096), (9, 17)] {

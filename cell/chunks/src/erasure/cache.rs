@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn reconstructions_are_bounded_in_bytes_and_in_time() {
-        let (cache, now) = (Reconstructions::default(), deadline());
+        let cache = Reconstructions::default();
+        let now = deadline();
         let half = |number, bound: usize| Stripe { id: id(number), scheme: Scheme::default(), len: bound as u32 / 2 };
         for number in 1..=3 {
             cache.share(half(number, RECONSTRUCTED_BYTES_MAX), now).set(Vec::new()).expect("a new entry");

@@ -87,7 +87,8 @@ impl Stripe {
             present[piece.number] = Some(&piece.bytes[..]);
             parts[piece.number] = piece.bytes.clone();
         }
-        let (len, piece_len) = (self.len as usize, self.piece_len() as usize);
+        let len = self.len as usize;
+        let piece_len = self.piece_len() as usize;
         let missing: Vec<_> = (0..self.scheme.data()).filter(|number| present[*number].is_none()).collect();
         for (number, piece) in missing.iter().zip(recover(self.scheme, &present, &missing, piece_len)?) {
             parts[*number] = piece.into();
@@ -136,7 +137,8 @@ impl Stripe {
 
     /// Whether decoding with every parity shard yields the data shards that were left out.
     fn has_parity(self, shards: &[Payload]) -> bool {
-        let (piece_len, left_out) = (self.piece_len() as usize, Vec::from_iter(0..self.scheme.parity()));
+        let piece_len = self.piece_len() as usize;
+        let left_out = Vec::from_iter(0..self.scheme.parity());
         (0..piece_len).step_by(VERIFY_STEP_BYTES).all(|start| {
             let end = piece_len.min(start + VERIFY_STEP_BYTES);
             let step: Vec<&[u8]> = shards.iter().map(|shard| &shard.data()[start..end]).collect();
@@ -267,8 +269,10 @@ mod tests {
 
     #[test]
     fn a_wrong_shard_never_yields_wrong_bytes() {
-        let (scheme, chunk) = (Scheme::FivePlusFour, bytes(1, 500));
-        let (stripe, good) = (Stripe { id: id(1), scheme, len: 500 }, encode(id(1), scheme, &chunk));
+        let scheme = Scheme::FivePlusFour;
+        let chunk = bytes(1, 500);
+        let stripe = Stripe { id: id(1), scheme, len: 500 };
+        let good = encode(id(1), scheme, &chunk);
         let with = |wrong: &Bytes, others: usize| {
             decode(id(1), scheme, 500, good.iter().enumerate().take(others).chain([(8, wrong)]))
         };
@@ -290,7 +294,8 @@ mod tests {
         let stripe = Stripe::of(id(1), Scheme::FivePlusFour, &chunk);
         let good = encode_verified(stripe.id, stripe.scheme, &chunk).expect("verified");
         for (number, at) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
-            let (mut shards, mut piece) = (good.clone(), good[number].data()[..70_000].to_vec());
+            let mut shards = good.clone();
+            let mut piece = good[number].data()[..70_000].to_vec();
             shards[number] = Payload::seal_with_trailer(piece.clone(), |crc| stripe.trailer(number, 0, crc));
             assert!(!stripe.has_data(&shards, &chunk), "the trailer has a wrong checksum of the chunk");
             piece[at] ^= 1;

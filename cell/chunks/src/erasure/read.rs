@@ -137,7 +137,8 @@ impl Read<'_> {
     fn parts(&self, now: Instant) -> Option<Vec<Part>> {
         let piece_len = self.stripe.piece_len();
         let part = |position: u32| {
-            let (number, start) = (position as usize, position * piece_len);
+            let number = position as usize;
+            let start = position * piece_len;
             let member = self.shared.replicas(self.stripe.shard(number)).pop()?;
             let range = self.range.start.saturating_sub(start)..piece_len.min(self.range.end - start);
             let is_suspect = self.shared.breakers.is_suspect(member.node, now);
@@ -172,7 +173,8 @@ impl Read<'_> {
     }
 
     async fn read_part(&self, part: &Part) -> Result<(Bytes, Option<u32>), usize> {
-        let (id, node) = (self.stripe.shard(part.number), part.member.node);
+        let id = self.stripe.shard(part.number);
+        let node = part.member.node;
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
         let outcome = self.fetch(part).instrument(span).await;
         part.is_read.store(outcome.is_ok(), Relaxed);
@@ -188,7 +190,9 @@ impl Read<'_> {
     /// Every read is verified by its record's id and block CRCs. A whole piece is also checked against its trailer,
     /// and is returned with the chunk's CRC.
     async fn fetch(&self, part: &Part) -> Result<(Bytes, Option<u32>), ReadError> {
-        let (shared, stripe, deadline) = (self.shared, self.stripe, self.deadline);
+        let shared = self.shared;
+        let stripe = self.stripe;
+        let deadline = self.deadline;
         if self.is_whole() || part.range == (0..stripe.piece_len()) {
             let piece = read_piece(shared, stripe, part.number, &part.member, Class::Foreground, deadline).await?;
             return Ok((piece.bytes.slice(..part.range.end as usize), Some(piece.chunk_crc)));
@@ -227,7 +231,8 @@ impl Read<'_> {
     /// Copies the range, so that a slow client does not keep the whole chunk in memory.
     fn cut(&self, chunk: &[Bytes]) -> Bytes {
         self.shared.reconstructions.note_read(self.stripe.id, &self.range);
-        let (mut bytes, mut offset) = (Vec::with_capacity(self.range.len()), 0);
+        let mut bytes = Vec::with_capacity(self.range.len());
+        let mut offset = 0;
         for part in chunk {
             let within = |at: u32| (at as usize).saturating_sub(offset).min(part.len());
             bytes.extend_from_slice(&part[within(self.range.start)..within(self.range.end)]);

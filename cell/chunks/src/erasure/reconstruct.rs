@@ -102,7 +102,8 @@ pub(super) async fn read_piece(
     class: Class,
     deadline: Instant,
 ) -> Result<Piece, ReadError> {
-    let (id, len) = (stripe.shard(number), shard_len(stripe.scheme, stripe.len));
+    let id = stripe.shard(number);
+    let len = shard_len(stripe.scheme, stripe.len);
     let blocks = shared.read_from(member, id, 0..len, class, deadline).await?;
     stripe.open(number, &blocks.payload).ok_or_else(|| {
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
@@ -165,7 +166,10 @@ impl<'a> Search<'a> {
 
     fn ask_next(&mut self) {
         let Some(source) = self.waiting.pop_front() else { return };
-        let (shared, stripe, class, deadline) = (self.shared, self.stripe, self.class, self.deadline);
+        let shared = self.shared;
+        let stripe = self.stripe;
+        let class = self.class;
+        let deadline = self.deadline;
         let read = async move {
             let outcome = read_piece(shared, stripe, source.number, &source.member, class, deadline).await;
             (source, outcome)
@@ -174,7 +178,8 @@ impl<'a> Search<'a> {
     }
 
     fn record(&mut self, source: &Source, outcome: Result<Piece, ReadError>) {
-        let (number, node) = (source.number, source.member.node);
+        let number = source.number;
+        let node = source.member.node;
         if !matches!(outcome, Err(ReadError::Missing | ReadError::Damaged(_))) {
             self.possible.insert(number);
         } else if source.is_placed {

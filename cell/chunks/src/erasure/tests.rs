@@ -100,7 +100,9 @@ impl Cell {
     async fn new(layout: Layout) -> Self {
         let rng = Rng::from_seed(1);
         let env = Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDelay::new(rng, Duration::ZERO));
-        let (world, mut nodes, mut members) = (Arc::new(World::default()), BTreeMap::new(), Vec::new());
+        let world = Arc::new(World::default());
+        let mut nodes = BTreeMap::new();
+        let mut members = Vec::new();
         for (node, az) in (1..=9).zip(["az-a", "az-b", "az-c"].repeat(3)) {
             let disk = disk(node);
             let local = Arc::new(LocalStore::open(config(node), Arc::new(disk.clone()), &env).await.expect("opens"));
@@ -261,7 +263,8 @@ async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
 #[tokio::test(start_paused = true)]
 async fn a_wrong_shard_is_refused_and_a_stored_one_counts_as_damaged() {
     let cell = Cell::new(SHARDS_ONLY).await;
-    let (holder, good) = (cell.holder(0), encode(id(1), SCHEME, &bytes(1, LEN)));
+    let holder = cell.holder(0);
+    let good = encode(id(1), SCHEME, &bytes(1, LEN));
     let mut flipped = good[0].to_vec();
     flipped[3] ^= 1;
     for (wrong, is_scrubbed) in [(good[1].clone(), false), (flipped.into(), true), (good[0].slice(..5), true)] {

@@ -99,7 +99,8 @@ impl ChunkStore {
         let wanted = RepairRequest { chunk: id, account, len: layout.len };
         let shards = self.encode(wanted, layout.scheme, data).await.map_err(not_stored)?;
         let writes: Vec<_> = shards.iter().map(|shard| self.store_shard(shard, Class::Urgent, deadline)).collect();
-        let (outcomes, mut failures) = (join_all(writes).await, Vec::new());
+        let outcomes = join_all(writes).await;
+        let mut failures = Vec::new();
         for (shard, outcome) in shards.iter().zip(outcomes) {
             match outcome {
                 Ok(_) => {}
@@ -110,7 +111,8 @@ impl ChunkStore {
                 }
             }
         }
-        let (durable, needed) = (shards.len() - failures.len(), shards.len() - layout.scheme.per_az());
+        let durable = shards.len() - failures.len();
+        let needed = shards.len() - layout.scheme.per_az();
         if durable < needed {
             return Err(PutError::NotEnoughReplicas { durable, needed, why: failures.join("; ") });
         }
@@ -119,7 +121,8 @@ impl ChunkStore {
 
     /// Whether a readable shard was coded from other bytes. Leaves half of the remaining time to the caller.
     async fn contradicts_shards(&self, stripe: Stripe, data: &[u8], deadline: Instant) -> bool {
-        let (now, crc) = (self.shared.env.clock.now(), crc_fast::crc32_iscsi(data));
+        let now = self.shared.env.clock.now();
+        let crc = crc_fast::crc32_iscsi(data);
         let deadline = now + deadline.saturating_duration_since(now) / 2;
         let differs = |number: usize| async move {
             let Some(member) = self.placed_on(stripe.shard(number)).pop() else { return false };

@@ -158,7 +158,8 @@ pub fn decode_entries(bytes: &[u8], trailer: &Trailer) -> Result<Vec<FooterEntry
 }
 
 fn decode_entry(bytes: &[u8], end: u64) -> Result<FooterEntry, FormatError> {
-    let (len, offset) = (u32_at(bytes, 20)?, u64_at(bytes, 32)?);
+    let len = u32_at(bytes, 20)?;
+    let offset = u64_at(bytes, 32)?;
     if len == 0 || len > CHUNK_BYTES_MAX {
         return Err(FormatError::Field("the payload length"));
     }

@@ -13,7 +13,8 @@ pub fn extents(input: &[u8]) {
     if let Ok(header) = ExtentHeader::decode(&head) {
         assert_eq!(ExtentHeader::decode(&header.encode()), Ok(header));
     }
-    let (nonce, offset) = (u64_at(&head, 40).unwrap_or(0), u64_at(&head, 48).unwrap_or(0));
+    let nonce = u64_at(&head, 40).unwrap_or(0);
+    let offset = u64_at(&head, 48).unwrap_or(0);
     if let Ok(record) = RecordHead::decode(&head, nonce, offset) {
         assert_eq!(RecordHead::decode(&record.encode(nonce, offset), nonce, offset), Ok(record));
     }

@@ -28,7 +28,8 @@ impl LocalStore {
     /// # Errors
     /// See [`DiskChangeError`]. The old disk is forgotten only after the new one is in service.
     pub async fn replace_disk(&self, old: &Path, new: &Path) -> Result<(), DiskChangeError> {
-        let (old, new) = (self.find(old)?, self.resolve(new)?);
+        let old = self.find(old)?;
+        let new = self.resolve(new)?;
         let outage = old.outage().ok_or(DiskChangeError::InService)?;
         if old.path() == new {
             if old.is_stalled() || outage == Outage::Opening {

@@ -13,7 +13,8 @@ impl DiskSet {
     /// # Errors
     /// When their copies differ. This node cannot tell which one was acknowledged, so another node has to serve it.
     pub(super) fn holders(&self, id: ChunkId) -> Result<Vec<Arc<DiskStore>>, ReadError> {
-        let (mut holders, mut expected) = (Vec::new(), None);
+        let mut holders = Vec::new();
+        let mut expected = None;
         for disk in self.disks.load().iter() {
             let Some(found) = disk.parts.index.get(id).map(content) else { continue };
             if *expected.get_or_insert(found) != found {

@@ -26,7 +26,8 @@ use tracing::Instrument as _;
 pub(super) fn start(disk: &Arc<DiskStore>, create: bool) -> oneshot::Receiver<Result<(), OpenError>> {
     let (report, opened) = oneshot::channel();
     let span = tracing::error_span!(parent: None, "disk", dir = %disk.path().display());
-    let (run, stopping) = (run(Arc::clone(disk), create, report).instrument(span), disk.tasks.stopping());
+    let run = run(Arc::clone(disk), create, report).instrument(span);
+    let stopping = disk.tasks.stopping();
     disk.tasks.spawn("disk-monitor", async move {
         stopping.run_until_cancelled(run).await;
     });
@@ -48,7 +49,8 @@ pub(super) async fn stop(disk: &DiskStore) {
 async fn run(disk: Arc<DiskStore>, create: bool, report: oneshot::Sender<Result<(), OpenError>>) {
     open(&disk, create, report).await;
     // The store must be able to close its files while this task sleeps.
-    let (weak, mut cursor) = (Arc::downgrade(&disk), None);
+    let weak = Arc::downgrade(&disk);
+    let mut cursor = None;
     drop(disk);
     for round in 1_u64.. {
         sleep(DISK_TICK).await;
@@ -63,7 +65,8 @@ async fn run(disk: Arc<DiskStore>, create: bool, report: oneshot::Sender<Result<
 }
 
 async fn open(disk: &DiskStore, create: bool, report: oneshot::Sender<Result<(), OpenError>>) {
-    let (mut opening, mut report) = (pin!(disk.open(create)), Some(report));
+    let mut opening = pin!(disk.open(create));
+    let mut report = Some(report);
     let outcome = loop {
         if let Ok(outcome) = timeout(DISK_TICK, &mut opening).await {
             break outcome;
@@ -131,7 +134,8 @@ impl DiskSet {
         let outage = disk.outage();
         let counts_errors = !matches!(outage, Some(Outage::Failed(_) | Outage::Offline)) && self.can_do_without(disk);
         let probes = outage == Some(Outage::Hung) || (counts_errors && is_probe_due);
-        let (parts, after) = (disk.parts.clone(), *cursor);
+        let parts = disk.parts.clone();
+        let after = *cursor;
         let Ok(checked) = disk.tasks.blocking(move || check(&parts, after, probes)).await else { return };
         match checked {
             Ok(next) => {

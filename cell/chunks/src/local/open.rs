@@ -67,7 +67,8 @@ impl LocalStore {
         let failed = |source| OpenError::Io { what: "opening", source };
         let further = directories.further.iter().map(absolute).collect::<io::Result<_>>().map_err(failed)?;
         let first = absolute(&directories.first).map_err(failed)?;
-        let (dir, rng) = (first.clone(), env.rng.clone());
+        let dir = first.clone();
+        let rng = env.rng.clone();
         let opened = env.tasks.blocking(move || Ok((RealDisk::open(&dir)?, Links::open(dir, config.node, rng)?)));
         let (first_disk, (links, linked)) = opened.await.map_err(io::Error::other).flatten().map_err(failed)?;
         let links = Arc::new(links);

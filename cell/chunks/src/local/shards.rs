@@ -63,7 +63,8 @@ impl DiskStore {
 /// Given the shards on each disk, gives as many shards as possible a disk of their own. Lower ids take precedence, so
 /// writing an unmatched shard to an unused disk never displaces another shard.
 fn maximum_matching(stored: &[Vec<ChunkId>]) -> Vec<Option<ChunkId>> {
-    let (mut shards, mut matched) = (stored.concat(), vec![None; stored.len()]);
+    let mut shards = stored.concat();
+    let mut matched = vec![None; stored.len()];
     shards.sort_unstable();
     shards.dedup();
     for shard in shards {

@@ -111,7 +111,8 @@ impl DiskSet {
 
     /// Whether `disk` holds the node's index and should leave its remaining space to it.
     fn is_left_to_index(&self, disk: &DiskStore) -> bool {
-        let (disks, room) = (self.disks.load(), disk.room_bytes());
+        let disks = self.disks.load();
+        let room = disk.room_bytes();
         disks[0].path() == disk.path()
             && room < INDEX_DISK_HEADROOM_BYTES
             && disks[1..].iter().any(|other| other.accepts() && other.room_bytes() / 2 > room)
@@ -159,7 +160,8 @@ fn pick(loads: &[Load], random: impl FnOnce(u64) -> u64) -> Option<usize> {
     let mebibytes = |load: &Load| load.room_bytes >> 20;
     let least = (loads.iter().map(mebibytes).max()? / DISK_WEIGHT_RATIO_MAX).max(1);
     let weights = loads.iter().map(|load| if rank(load) == best { mebibytes(load).max(least) } else { 0 });
-    let (drawn, mut sum) = (random(weights.clone().sum()), 0);
+    let drawn = random(weights.clone().sum());
+    let mut sum = 0;
     weights.into_iter().position(|weight| {
         sum += weight;
         drawn < sum

@@ -55,7 +55,8 @@ impl LocalStore {
         {
             return only.figures();
         }
-        let (reserve_bytes, missing) = (self.set.config.reserve_bytes(), self.missing_bytes());
+        let reserve_bytes = self.set.config.reserve_bytes();
+        let missing = self.missing_bytes();
         let full = missing > 0 || self.set.is_full();
         let mut total = DiskFigures { reserve_bytes, full, state: self.disk_state(), ..DiskFigures::default() };
         for disk in self.in_service() {

@@ -98,7 +98,8 @@ async fn a_cell_of_three_stores_and_serves_over_sockets() {
 
 #[tokio::test]
 async fn a_peer_verifies_only_a_chunk_that_it_has() {
-    let (env, client) = (Env::system(), peers("p"));
+    let env = Env::system();
+    let client = peers("p");
     let peer = member(1, serve(&env, store(1).await).await);
     assert_eq!(client.verify(&peer, ID, Class::Background, deadline()).await, Err(ReadError::Missing));
     client.put(&peer, &chunk(), Class::Background, deadline()).await.expect("stored");
@@ -109,7 +110,9 @@ async fn a_peer_verifies_only_a_chunk_that_it_has() {
 
 #[tokio::test]
 async fn only_background_calls_wait_for_the_pace_of_a_peers_disk() {
-    let (env, store, client) = (Env::system(), store(1).await, peers("p"));
+    let env = Env::system();
+    let store = store(1).await;
+    let client = peers("p");
     let peer = member(1, serve(&env, store.clone()).await);
     store.local().put(chunk(), deadline()).await.expect("stored");
     let disks = store.local().disks();
@@ -125,7 +128,8 @@ async fn only_background_calls_wait_for_the_pace_of_a_peers_disk() {
 
 #[tokio::test]
 async fn a_stranger_without_the_token_is_refused() {
-    let (env, store) = (Env::system(), store(1).await);
+    let env = Env::system();
+    let store = store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
     let put = peers("x").put(&peer, &chunk(), Class::Foreground, deadline()).await;
     assert!(matches!(&put, Err(NodeError::Protocol(why)) if why.starts_with("401")), "{put:?}");
@@ -144,7 +148,8 @@ async fn raw_put(peer: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCod
 
 #[tokio::test]
 async fn bytes_that_changed_on_the_way_are_refused_and_not_stored() {
-    let (env, store) = (Env::system(), store(1).await);
+    let env = Env::system();
+    let store = store(1).await;
     let peer = serve(&env, store.clone()).await;
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
@@ -160,7 +165,8 @@ async fn bytes_that_changed_on_the_way_are_refused_and_not_stored() {
 
 #[tokio::test]
 async fn a_put_that_says_too_little_or_sends_too_much_is_refused() {
-    let (env, store) = (Env::system(), store(1).await);
+    let env = Env::system();
+    let store = store(1).await;
     let peer = serve(&env, store.clone()).await;
     assert_eq!(raw_put(peer, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
     let large = Payload::seal(vec![0; store.local().chunk_bytes_max() as usize + 1].into());
@@ -173,7 +179,8 @@ async fn a_put_that_says_too_little_or_sends_too_much_is_refused() {
 
 #[tokio::test]
 async fn errors_keep_their_meaning_over_the_wire() {
-    let (env, store) = (Env::system(), store(1).await);
+    let env = Env::system();
+    let store = store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
     assert_eq!(peers("p").get(&peer, ID, 0..1, Class::Foreground, deadline()).await, Err(ReadError::Missing));
     peers("p").put(&peer, &chunk(), Class::Foreground, deadline()).await.expect("stored");

@@ -51,7 +51,8 @@ pub fn free(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
 
 /// Compacts and empties the trash until nothing is left to do.
 pub async fn compact_all(store: &LocalStore, names: &Names) -> (u64, Emptied) {
-    let (mut copied, mut sum) = (0, Emptied::default());
+    let mut copied = 0;
+    let mut sum = Emptied::default();
     for _ in 0..100 {
         let Compacted { outcome, bytes, .. } = store.compact_once(ALL).await;
         copied += bytes;

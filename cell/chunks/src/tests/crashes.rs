@@ -89,7 +89,8 @@ async fn a_record_that_only_memory_has_is_made_durable_or_not_trusted() {
         open(&disk).await.put(chunk(1, 50_000), deadline()).await.expect("stored");
         // The state of a process killed between its write and its sync, on a disk that fails the next sync.
         let disk = disk.kill();
-        let (name, len) = (ExtentId(0).to_string(), usize::try_from(record_bytes(50_000)).expect("small"));
+        let name = ExtentId(0).to_string();
+        let len = usize::try_from(record_bytes(50_000)).expect("small");
         let file = disk.open(&name).expect("there");
         let mut record = Vec::new();
         file.read_at(&mut record, len, PAGE_BYTES).expect("read");

@@ -34,7 +34,8 @@ impl Machine {
 
     /// The first directory gets chunks only if there is no other.
     async fn open(&self, further: &[&str]) -> LocalStore {
-        let (chunks_on_first, further) = (further.is_empty(), further.iter().map(|name| self.dir(name)).collect());
+        let chunks_on_first = further.is_empty();
+        let further = further.iter().map(|name| self.dir(name)).collect();
         let directories = Directories { first: self.dir("first"), further, chunks_on_first };
         LocalStore::open_directories(config(1), directories, &self.env).await.expect("the store opens")
     }
@@ -100,7 +101,8 @@ async fn no_put_is_acknowledged_from_a_deleted_or_unmounted_file() {
 #[tokio::test(start_paused = true)]
 async fn the_only_disk_is_used_again_after_it_was_emptied_and_replaced() {
     let machine = Machine::new();
-    let (store, first) = (machine.open(&[]).await, machine.dir("first"));
+    let store = machine.open(&[]).await;
+    let first = machine.dir("first");
     put(&store, 0..5).await;
     fs::remove_dir_all(&first).expect("emptied");
     until("it is missing", || is_missing(&store, 0)).await;
@@ -154,7 +156,8 @@ async fn every_extent_has_its_name_in_the_first_directory() {
     let store = machine.open(&[]).await;
     put(&store, 0..100).await;
     for (extent, suffix, dir) in [(1, "", "a"), (2, ".trash", "unlisted")] {
-        let (name, file) = (format!("first/{extent:08x}.extent"), format!("{dir}/{extent:032x}"));
+        let name = format!("first/{extent:08x}.extent");
+        let file = format!("{dir}/{extent:032x}");
         fs::create_dir(machine.dir(dir)).expect("created");
         machine.rename(&name, &file);
         symlink(machine.dir(&file), machine.dir(&(name + suffix))).expect("linked");

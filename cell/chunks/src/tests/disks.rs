@@ -73,7 +73,8 @@ impl Machine {
     }
 
     pub async fn open(&self) -> LocalStore {
-        let (disks, drives) = (self.disks.clone(), self.drives.clone());
+        let disks = self.disks.clone();
+        let drives = self.drives.clone();
         let further = (1..disks.len()).map(|number| number.to_string().into()).collect();
         let opener: Opener = Arc::new(move |dir| {
             let number: usize = dir.to_string_lossy().parse().expect("a number");
@@ -100,7 +101,8 @@ async fn a_data_disk_with_less_than_an_extent_free_can_be_compacted() {
     put(&store, 0..62).await;
     machine.disks[1].set_space(EXTENT_BYTES * 11 / 4);
     free(&store, 0..15);
-    let (disk, budget) = (&store.disks()[1], Budget { bytes: EXTENT_BYTES, bytes_per_second: u64::MAX });
+    let disk = &store.disks()[1];
+    let budget = Budget { bytes: EXTENT_BYTES, bytes_per_second: u64::MAX };
     assert!(matches!(disk.compact_once(budget).await.outcome, Outcome::Trashed(_)));
     assert_holds(&store, 15..62).await;
 }
@@ -144,7 +146,8 @@ async fn a_node_is_full_only_when_all_its_disks_are() {
 #[tokio::test(start_paused = true)]
 async fn a_failing_disk_is_taken_out_whether_busy_or_idle_and_fails_no_put() {
     for writes in [0, 60] {
-        let (machine, path) = (Machine::new(&[ROOM; 3]), Path::new("1"));
+        let machine = Machine::new(&[ROOM; 3]);
+        let path = Path::new("1");
         let store = machine.open().await;
         put(&store, 0..30).await;
         assert!(matches!(store.replace_disk(path, path).await, Err(DiskChangeError::InService)));
@@ -168,7 +171,8 @@ async fn a_hung_disk_delays_only_its_own_requests_and_returns_with_its_chunks() 
     let machine = Machine::new(&[ROOM; 3]);
     let store = machine.open().await;
     put(&store, 0..60).await;
-    let (lost, elsewhere) = (on(&store, 1), on(&store, 2)[0]);
+    let lost = on(&store, 1);
+    let elsewhere = on(&store, 2)[0];
     machine.drives[1].set_hung(true);
     let stuck = futures::future::join_all((0..100).map(|_| read(&store, lost[0], LEN)));
     let others = async {

@@ -105,7 +105,9 @@ fn a_chunk_that_nobody_waits_for_is_not_written() {
 
 #[test]
 fn what_compaction_moves_goes_behind_what_tenants_wait_for_and_has_its_own_sync() {
-    let (disk, index, env) = (disk(0), Arc::<ChunkIndex>::default(), Env::for_tests(0));
+    let disk = disk(0);
+    let index = Arc::<ChunkIndex>::default();
+    let env = Env::for_tests(0);
     let stored = |mut outcome: Outcome| match outcome.try_recv() {
         Ok(Ok(Stored::At(location))) => location,
         other => panic!("not stored: {other:?}"),
@@ -118,7 +120,8 @@ fn what_compaction_moves_goes_behind_what_tenants_wait_for_and_has_its_own_sync(
     let second = writer(&disk, index, queue, &env);
     second.numbers.skip(from.extent);
     second.run();
-    let (moved, put) = (stored(outcomes.remove(0)), stored(outcomes.remove(0)));
+    let moved = stored(outcomes.remove(0));
+    let put = stored(outcomes.remove(0));
     assert!(put.offset() < moved.offset(), "the put came later and was written first");
     assert_eq!(disk.syncs() - before, SYNCS_PER_EXTENT + 2);
 }

@@ -27,7 +27,8 @@ async fn filled(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> LocalStore 
 #[tokio::test]
 async fn pages_put_together_are_everything_that_is_here_in_order() {
     let store = filled(&disk(0), 0..23).await;
-    let (mut seen, mut after) = (Vec::<ChunkId>::new(), None);
+    let mut seen = Vec::<ChunkId>::new();
+    let mut after = None;
     loop {
         let page = store.page(after, 5);
         after = page.last().copied();

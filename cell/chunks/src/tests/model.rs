@@ -129,7 +129,8 @@ impl Model {
         let chosen = self.chunks.iter_mut().filter(|(number, _)| *number % divisor == remainder);
         let ids: Vec<_> = chosen
             .map(|(number, entry)| {
-                (entry.state, entry.needed) = (State::Freed, false);
+                entry.state = State::Freed;
+                entry.needed = false;
                 id(*number)
             })
             .collect();
@@ -150,7 +151,8 @@ impl Model {
 
     async fn verify(&mut self, store: &LocalStore, number: u64) -> Result<(), TestCaseError> {
         let Some((number, Entry { len, .. })) = self.pick(number) else { return Ok(()) };
-        let (len, before) = (*len, store.has(id(number)));
+        let len = *len;
+        let before = store.has(id(number));
         let health = store.verify(id(number), deadline()).await.expect("in time");
         let whole = read(store, number, len).await == Ok(bytes(number, len));
         if !self.reads_failed {

@@ -33,7 +33,8 @@ async fn what_was_put_is_there_after_a_restart() {
 #[tokio::test]
 async fn short_ranges_are_verified_whether_or_not_they_are_cached() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (store, chunk) = (open_real(dir.path()).await, chunk(0, LEN));
+    let store = open_real(dir.path()).await;
+    let chunk = chunk(0, LEN);
     store.put(chunk.clone(), deadline()).await.expect("stored");
     let read =
         async |range: Range<u32>| store.read(chunk.id, range.clone(), deadline()).await.map(|read| read.cut(&range));
@@ -52,7 +53,8 @@ async fn short_ranges_are_verified_whether_or_not_they_are_cached() {
 /// The files as `kill -9` leaves them in the middle of a write: no footer, and the last record half there.
 #[tokio::test]
 async fn a_record_half_written_when_the_process_was_killed_is_cut_off() {
-    let (dir, killed) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let killed = tempfile::tempdir().expect("a directory");
     let store = open_real(dir.path()).await;
     for number in 0..3 {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");

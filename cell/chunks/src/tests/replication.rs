@@ -259,7 +259,8 @@ async fn a_node_that_hangs_costs_puts_little_and_memory_is_bounded() {
     let store = ChunkStore::open(config(1), Arc::new(disk(1)), remote, Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
     let room = THIRD_COPY_BYTES_MAX / LEN as usize;
-    let (rounds, mut most) = (room + 50, 0);
+    let rounds = room + 50;
+    let mut most = 0;
     for number in 0..rounds {
         put(&store, number as u64).await.expect("stored on two");
         most = most.max(hanging.copies_in_flight());
@@ -292,7 +293,8 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
 #[tokio::test]
 async fn a_chunk_is_lost_only_when_every_node_answers_that_it_has_no_copy() {
     let cell = cell().await;
-    let (store, wanted) = (&cell.stores[0], crate::RepairRequest { chunk: id(1), account: account(), len: LEN });
+    let store = &cell.stores[0];
+    let wanted = crate::RepairRequest { chunk: id(1), account: account(), len: LEN };
     let repair = async || store.repair(wanted, &members()[0], Class::Background, deadline()).await;
     store.lacks_here(id(1));
     cell.loopback.remove(NodeId(3));

@@ -83,7 +83,8 @@ async fn with_shared_disk(freed: ChunkId, other: ChunkId) -> LocalStore {
 
 #[tokio::test(start_paused = true)]
 async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
-    let (first, second) = (shard(0, 0), shard(0, 3));
+    let first = shard(0, 0);
+    let second = shard(0, 3);
     let store = with_shared_disk(first, second).await;
     assert_eq!((store.has(first), store.has(second)), (true, false));
     assert!(matches!(store.verify(second, deadline()).await, Ok(Health::Missing)));
@@ -100,13 +101,15 @@ async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
 
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_displaces_another_shard_only_if_it_is_needed_and_then_starts_a_census() {
-    let (first, second) = (shard(0, 0), shard(0, 3));
+    let first = shard(0, 0);
+    let second = shard(0, 3);
     let store = with_shared_disk(first, second).await;
     let disks = store.disks();
     disks[1].store(record(first), None, deadline()).await.expect("stored");
     assert!(store.has(first) && store.has(second));
 
-    let (index, losses) = (&disks[1].parts.index, store.losses());
+    let index = &disks[1].parts.index;
+    let losses = store.losses();
     index.forget(first, index.get(first).expect("stored"));
     assert_eq!((store.has(first), store.has(second)), (true, false));
     until("the loss is reported", || store.losses() > losses).await;

@@ -95,7 +95,8 @@ async fn a_file_that_is_still_read_is_not_reused() {
 
 #[tokio::test]
 async fn one_spare_is_prefilled_after_a_burst_if_there_is_room_to_spare() {
-    let (all, little) = (EXTENT_BYTES / PREFILL_STEP_BYTES, DISK_RESERVE_BYTES + SPARES_FRACTION * EXTENT_BYTES);
+    let all = EXTENT_BYTES / PREFILL_STEP_BYTES;
+    let little = DISK_RESERVE_BYTES + SPARES_FRACTION * EXTENT_BYTES;
     for (chunks, space, steps) in [(5, ROOM, 0), (6, ROOM, all), (16, ROOM, all), (6, little, 0)] {
         let disk = FaultyDisk::new(0, space);
         let store = filled(&disk, 0..chunks).await;

@@ -42,7 +42,9 @@ async fn throughput(disks: u64) -> [f64; 2] {
         Arc::new(move |_: &Path| slowed(&env).0)
     };
     let store = &LocalStore::open_disks(config(1), directories, opener, &env).await.expect("the store opens");
-    let (chunks, reads, content) = (CHUNKS_PER_DISK * disks, READS_PER_DISK * disks, &chunk(0, CHUNK_BYTES));
+    let chunks = CHUNKS_PER_DISK * disks;
+    let reads = READS_PER_DISK * disks;
+    let content = &chunk(0, CHUNK_BYTES);
     let began = env.clock.now();
     let deadline = began + Duration::from_secs(3_600);
 
@@ -63,7 +65,8 @@ async fn throughput(disks: u64) -> [f64; 2] {
 
 #[tokio::test(start_paused = true)]
 async fn six_disks_write_and_read_five_times_as_fast_as_one() {
-    let ([write_one, read_one], [write_six, read_six]) = (throughput(1).await, throughput(6).await);
+    let [write_one, read_one] = throughput(1).await;
+    let [write_six, read_six] = throughput(6).await;
     let rates = format!("writes {write_one:.2} and {write_six:.2}, reads {read_one:.2} and {read_six:.2}");
     assert!((0.9..=1.0).contains(&write_one) && (0.6..0.7).contains(&read_one), "one disk is the limit: {rates}");
     assert!(write_six >= 5.0 * write_one && read_six >= 5.0 * read_one, "{rates}");
@@ -74,7 +77,8 @@ async fn six_disks_write_and_read_five_times_as_fast_as_one() {
 async fn a_slowed_disk_has_one_head_that_seeks_and_can_hang() {
     let env = simulated();
     let (disk, drive) = slowed(&env);
-    let (file, began) = (disk.create("file", 100_000).expect("there is room"), env.clock.now());
+    let file = disk.create("file", 100_000).expect("there is room");
+    let began = env.clock.now();
     let read = async |offset| {
         let file = Arc::clone(&file);
         let read = env.tasks.blocking(move || file.read_at(&mut Vec::new(), 10_000, offset));

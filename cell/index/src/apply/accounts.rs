@@ -36,7 +36,8 @@ pub(super) fn put(draft: &mut Draft<'_>, account: AccountId, record: &Account) -
         Some(_) => {}
         None if account == AccountId::PROBE => draft.put(keys::accounts::totals(account), &AccountTotals::default()),
         None => {
-            let (used, max) = (draft.cell.accounts, draft.capacity.accounts);
+            let used = draft.cell.accounts;
+            let max = draft.capacity.accounts;
             if used >= max {
                 return Err(Refusal::CellFull { what: CapacityDimension::Accounts, used, max }.into());
             }

@@ -38,7 +38,8 @@ pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object, body: Opt
     let is_encrypted = object.encryption.is_some();
     match &object.layout {
         Layout::Inline(blob) => {
-            let (body, len) = (body.unwrap_or_default(), u32::try_from(object.len).map_err(|_| Refusal::BadDigest)?);
+            let body = body.unwrap_or_default();
+            let len = u32::try_from(object.len).map_err(|_| Refusal::BadDigest)?;
             if body.len() != if is_encrypted { stored_bytes(len) } else { len } as usize {
                 return Err(Refusal::BadDigest.into());
             }

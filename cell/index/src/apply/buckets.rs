@@ -42,7 +42,9 @@ pub(super) fn create(
     if totals.buckets >= max {
         return Err(Refusal::TooManyBuckets { used: totals.buckets, max }.into());
     }
-    let (id, mode, encryption) = (BucketId(0), BucketMode::default(), BucketEncryption::default());
+    let id = BucketId(0);
+    let mode = BucketMode::default();
+    let encryption = BucketEncryption::default();
     let id = add(draft, name, Bucket { id, owner, created: draft.time(), claim, location, mode, encryption })?;
     for change in changes {
         self::change(draft, id, change)?;
@@ -60,7 +62,9 @@ pub(super) fn evict(draft: &mut Draft<'_>, bucket: &Bucket, claim: ClaimId) -> D
 
 /// Adds a bucket, whatever its id, and returns the one that it got.
 pub(super) fn add(draft: &mut Draft<'_>, name: String, bucket: Bucket) -> Decision<BucketId> {
-    let (owner, mode, has_default_key) = (bucket.owner, bucket.mode, bucket.encryption.has_default_key());
+    let owner = bucket.owner;
+    let mode = bucket.mode;
+    let has_default_key = bucket.encryption.has_default_key();
     let mut totals = draft.get(&keys::accounts::totals(owner))?.ok_or(Refusal::NoSuchAccount)?;
     draft.cell.last_bucket += 1;
     let id = BucketId(draft.cell.last_bucket);
@@ -165,7 +169,8 @@ fn merge_tags(draft: &mut Draft<'_>, id: BucketId, put: Tags, remove: &[String])
         tags.retain(|(stored, _)| !stated().any(|key| bulkhead_policy::earlier::replaces(key, stored)));
     }
     tags.extend(put);
-    let (count, max) = (tags.len() as u64, BUCKET_TAGS_MAX as u64);
+    let count = tags.len() as u64;
+    let max = BUCKET_TAGS_MAX as u64;
     // A recovery can add tags beyond the limit.
     if count > max && tags.len() > before {
         return Err(Refusal::TooManyTags { tags: count, max }.into());

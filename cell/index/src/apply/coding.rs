@@ -30,7 +30,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: CodingCommand) -> Decision {
 fn mark_coded(draft: &mut Draft<'_>, scheme: Scheme, blob: BlobId) -> Result<(), StoreError> {
     // A blob that was released while it was being coded has left the queue. Its shards are garbage.
     let Some(segment) = take_waiting(draft, blob)? else { return Ok(()) };
-    let (Segment { len, chunk_bytes, .. }, since) = (segment, draft.time());
+    let Segment { len, chunk_bytes, .. } = segment;
+    let since = draft.time();
     draft.put(keys::coding::blob(blob), &CodedBlob { scheme, len, chunk_bytes, phase: Phase::Coded, since });
     draft.put(entry(Queue::Coded, (since, blob)), &segment);
     count(draft, |usage| {
@@ -41,7 +42,8 @@ fn mark_coded(draft: &mut Draft<'_>, scheme: Scheme, blob: BlobId) -> Result<(),
 
 fn drop_copies(draft: &mut Draft<'_>, blob: BlobId) -> Result<(), StoreError> {
     let Some(coded) = draft.get(&keys::coding::blob(blob))? else { return Ok(()) };
-    let (queued, since) = (entry(Queue::Coded, (coded.since, blob)), draft.time());
+    let queued = entry(Queue::Coded, (coded.since, blob));
+    let since = draft.time();
     let Some(segment) = draft.get(&queued)? else { return Ok(()) };
     draft.delete(queued);
     draft.put(keys::coding::blob(blob), &CodedBlob { phase: Phase::ShardsOnly, since, ..coded });
@@ -108,8 +110,10 @@ fn release(draft: &mut Draft<'_>, Segment { blob, len, .. }: Segment) -> Result<
 
 /// Counts a garbage row that is new or has expired. The blob's phase cannot change in between.
 fn track_garbage(draft: &mut Draft<'_>, released: Timestamp, blob: BlobId) -> Result<(), StoreError> {
-    let (row, coded) = (keys::garbage::row(released, blob), draft.get(&keys::coding::blob(blob))?);
-    let (before, after) = (row.get(draft.view())?, draft.get(&row)?);
+    let row = keys::garbage::row(released, blob);
+    let coded = draft.get(&keys::coding::blob(blob))?;
+    let before = row.get(draft.view())?;
+    let after = draft.get(&row)?;
     if coded.is_some() && draft.get(&keys::blobs::row(blob))?.is_none() {
         draft.delete(keys::coding::blob(blob));
     }

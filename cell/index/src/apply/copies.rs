@@ -18,7 +18,8 @@ use crate::{
 
 /// Refused with `NotShared` if a source has been replaced or deleted since the proposer read it.
 pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, condition: &Condition, copies: &[ObjectCopy]) -> Decision {
-    let (state, before) = (usage::bucket(draft, bucket)?, draft.view());
+    let state = usage::bucket(draft, bucket)?;
+    let before = draft.view();
     let references = References { source: Some(bucket), ..References::default() };
     write::batch(draft, (bucket, state), Limit::Quota, |writer| {
         for ObjectCopy { from, to, etag, modified } in copies {

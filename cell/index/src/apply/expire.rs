@@ -23,7 +23,8 @@ use bulkhead_cell_limits::DELETE_COMMAND_KEYS_MAX;
 use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items: Vec<Expired>) -> Decision {
-    let (count, max) = (items.len(), DELETE_COMMAND_KEYS_MAX);
+    let count = items.len();
+    let max = DELETE_COMMAND_KEYS_MAX;
     if count > max {
         return Err(Refusal::TooManyDeletes { keys: count as u64, max: max as u64 }.into());
     }

@@ -32,7 +32,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: FeedCommand) -> Decision {
             change(draft, account, |feed| {
                 let end = feed.next;
                 if let Some(known) = feed.followers.iter_mut().find(|known| known.name == follower) {
-                    (known.next, known.seen) = (known.next.max(next).min(end), known.seen.max(now));
+                    known.next = known.next.max(next).min(end);
+                    known.seen = known.seen.max(now);
                 }
             })
         }

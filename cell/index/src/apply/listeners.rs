@@ -20,7 +20,8 @@ pub(super) fn run(
     command: ListenCommand,
 ) -> Decision {
     let Listeners(mut listeners) = draft.get(&keys::queues::listeners(account, bucket))?.unwrap_or_default();
-    let (name, now) = (listener_queue(id), draft.time());
+    let name = listener_queue(id);
+    let now = draft.time();
     match (command, listeners.iter().position(|listener| listener.id == id)) {
         (ListenCommand::Open(bucket, filter), None) => {
             usage::bucket(draft, bucket)?;
@@ -71,7 +72,8 @@ fn served(draft: &Draft<'_>) -> Result<Vec<(AccountId, String, Vec<Listener>)>, 
 }
 
 fn check_count(draft: &Draft<'_>, account: AccountId) -> Decision<()> {
-    let (mut own, mut all) = (0, 0);
+    let mut own = 0;
+    let mut all = 0;
     for (of, _, listeners) in served(draft)? {
         all += listeners.len() as u64;
         own += if of == account { listeners.len() as u64 } else { 0 };

@@ -39,7 +39,8 @@ pub(super) fn advance(draft: &mut Draft<'_>, bucket: BucketId, state: &mut Bucke
         return Ok(());
     }
     let began = if state.metered_as.is_some() { state.metered.to } else { draft.cell.metering };
-    let (bucket, now) = (state.metered_as.unwrap_or(bucket), draft.time());
+    let bucket = state.metered_as.unwrap_or(bucket);
+    let now = draft.time();
     let hour = Hour::of(now);
     if state.metered.to < hour.begins() {
         let byte_ms = state.metered.at(hour.begins(), state.usage.bytes, began);
@@ -82,7 +83,8 @@ pub(super) fn count_versions(draft: &mut Draft<'_>) -> Result<(), StoreError> {
 fn count_stored_versions(draft: &mut Draft<'_>) -> Decision {
     let counted = draft.get(&meta::versions_counted())?.unwrap_or(VersionsCounted::Before(Vec::new()));
     let VersionsCounted::Before(next) = counted else { return Ok(Done::Summed { is_complete: true }) };
-    let (mut cursor, mut changes) = (draft.cursor(versions::FAMILY), BTreeMap::new());
+    let mut cursor = draft.cursor(versions::FAMILY);
+    let mut changes = BTreeMap::new();
     cursor.seek(&next)?;
     for _ in 0..METERED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry() else { break };

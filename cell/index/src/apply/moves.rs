@@ -62,7 +62,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
             }
         }
         MoveCommand::KeepRegion { account, region } => {
-            let (row, presence) = (keys::accounts::key_region(account), residence(draft, account)?.presence);
+            let row = keys::accounts::key_region(account);
+            let presence = residence(draft, account)?.presence;
             if matches!(presence, Presence::Serving { .. }) && draft.get(&row)?.is_none() {
                 draft.put(row, &KeyRegion(region));
             }
@@ -158,7 +159,8 @@ pub(super) fn carry_out(
             set_epoch(draft, account, epoch)?;
         }
         Order::Keep { .. } => {
-            (residence.step, residence.position) = (0, Position { feed: Some((served_from, 0)), scan: Scan::Done });
+            residence.step = 0;
+            residence.position = Position { feed: Some((served_from, 0)), scan: Scan::Done };
             // This cell's feed of the account ends here.
             feeds::unfollow(draft, account, |_| true)?;
         }

@@ -30,8 +30,11 @@ pub(super) fn put(
         return Err(Refusal::KeysChanged.into());
     }
     let PutObject { bucket, key, condition, len, etag, checksum, headers, layout, body, marks, encryption, .. } = put;
-    let (versioning, modified) = (state.mode.versioning, draft.time());
-    let (parts, version, replication) = (Vec::new(), None, None);
+    let versioning = state.mode.versioning;
+    let modified = draft.time();
+    let parts = Vec::new();
+    let version = None;
+    let replication = None;
     let object = Object {
         len,
         etag,
@@ -54,7 +57,8 @@ pub(super) fn put(
 
 /// Deletes each object independently: a refused one does not stop the others. Deleting a key without an object succeeds.
 pub(super) fn delete(draft: &mut Draft<'_>, bucket: BucketId, objects: Vec<DeleteObject>, bypass: bool) -> Decision {
-    let (keys, max) = (objects.len(), DELETE_COMMAND_KEYS_MAX);
+    let keys = objects.len();
+    let max = DELETE_COMMAND_KEYS_MAX;
     if keys > max {
         return Err(Refusal::TooManyDeletes { keys: keys as u64, max: max as u64 }.into());
     }

@@ -12,8 +12,10 @@ use crate::keys::{
 use bulkhead_replica::StoreError;
 
 pub(super) fn index(draft: &mut Draft<'_>) -> Result<(), StoreError> {
-    let (mut gone, mut new) = (Vec::new(), Vec::new());
-    let (mut totals, mut replicates) = (Totals::new(draft), draft.cell.replicates);
+    let mut gone = Vec::new();
+    let mut new = Vec::new();
+    let mut totals = Totals::new(draft);
+    let mut replicates = draft.cell.replicates;
     let mut notifies = false;
     for ((family, key), value) in draft.writes() {
         notifies |= *family == buckets::FAMILY && BucketTag::of(key) == Some(BucketTag::Notifications);

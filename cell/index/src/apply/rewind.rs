@@ -80,8 +80,11 @@ pub(super) fn begin(
     }
     // So `began` is a moment before all that the rewind changes.
     draft.cell.time = Timestamp(began.0 + 1);
-    let (position, counts) = (target.start(), Counts::default());
-    let (failures, is_guarded, is_cancelled) = (Vec::new(), guards.is_some(), false);
+    let position = target.start();
+    let counts = Counts::default();
+    let failures = Vec::new();
+    let is_guarded = guards.is_some();
+    let is_cancelled = false;
     let managed_key = guards.and_then(|(_, managed_key)| managed_key);
     let rewind = Rewind {
         id,
@@ -146,7 +149,8 @@ pub(super) fn step(draft: &mut Draft<'_>, account: AccountId, (id, step): (u32, 
         rewinder.work(page.work)?;
     }
     let Rewinder { draft, mut rewind, .. } = rewinder;
-    (rewind.step, rewind.counts.compared) = (step + 1, rewind.counts.compared + page.compared);
+    rewind.step = step + 1;
+    rewind.counts.compared = rewind.counts.compared + page.compared;
     if rewind.position == Position::Done {
         rewind.ended = Some(draft.time());
         draft.delete(keys::undo::rewinding(account));
@@ -181,7 +185,9 @@ impl Rewinder<'_, '_> {
     }
 
     fn identity(&mut self, kind: u8, name: &str, page: &[(u8, String)]) -> Decision<()> {
-        let (view, account, Rewind { target, began, .. }) = (self.draft.view(), self.account, &self.rewind);
+        let view = self.draft.view();
+        let account = self.account;
+        let Rewind { target, began, .. } = &self.rewind;
         let [then, now] = rewind::identity(view, account, (kind, name), target.at)?;
         if then == now || rewind::identity(view, account, (kind, name), *began)?[0] != now {
             return Ok(());
@@ -232,7 +238,9 @@ impl Rewinder<'_, '_> {
     }
 
     fn bucket(&mut self, name: &str, claim: Option<ClaimId>) -> Decision<()> {
-        let (view, account, at) = (self.draft.view(), self.account, self.rewind.target.at);
+        let view = self.draft.view();
+        let account = self.account;
+        let at = self.rewind.target.at;
         let [Some(then), now] = rewind::bucket(view, account, name, at)? else { return Ok(()) };
         let past = |at| PastBucket { account, name: name.into(), id: now.as_ref().map(|now| now.id), at };
         let (id, changed_since) = match (&now, claim) {
@@ -300,8 +308,8 @@ impl Rewinder<'_, '_> {
                 BucketChange::Lifecycle { rules: Vec::new(), minimum: TransitionMinimum::default() }
             }
             (BucketTag::Lifecycle, Some(lifecycle)) => {
-                let (then, now): (Lifecycle, _) =
-                    (format::decode(&lifecycle)?, self.draft.get(&buckets::lifecycle(id))?);
+                let then: Lifecycle = format::decode(&lifecycle)?;
+                let now = self.draft.get(&buckets::lifecycle(id))?;
                 let paused = if self.rewind.is_guarded { then.revived(now.as_ref()) } else { BTreeSet::new() };
                 return timers::set_rules(self.draft, id, Lifecycle { paused, ..then });
             }
@@ -314,14 +322,16 @@ impl Rewinder<'_, '_> {
     }
 
     fn objects(&mut self, name: &str, keys: &[String]) -> Decision<()> {
-        let (view, account) = (self.draft.view(), self.account);
+        let view = self.draft.view();
+        let account = self.account;
         let Some(bucket) = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account) else {
             self.rewind.position = Position::after_bucket(name);
             self.fail(format!("bucket {name}: it was deleted during the restore"));
             return Ok(());
         };
         let past = |at| PastBucket { account, name: name.into(), id: Some(bucket.id), at };
-        let (then, began) = (past(self.rewind.target.at), past(self.rewind.began));
+        let then = past(self.rewind.target.at);
+        let began = past(self.rewind.began);
         let mut changes = Vec::new();
         let mut revived = Vec::new();
         for key in keys {
@@ -330,8 +340,8 @@ impl Rewinder<'_, '_> {
             if (Past { view, bucket: &began }).get(row.family, &row.key)? != now {
                 continue;
             }
-            let (then, now) =
-                (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
+            let then = row.get(&Past { view, bucket: &then })?;
+            let now = now.as_deref().map(format::decode).transpose()?;
             if rewind::object_effect(then.as_ref(), now.as_ref()).is_none() {
                 continue;
             }
@@ -353,7 +363,8 @@ impl Rewinder<'_, '_> {
         }
 
         let replicate = if self.rewind.is_guarded { Replicate::ByRules } else { Replicate::Never };
-        let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.rewind.counts);
+        let state = usage::bucket(self.draft, bucket.id)?;
+        let counts = &mut self.rewind.counts;
         write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {
             for (key, then) in changes {
                 if let Some(then) = then {

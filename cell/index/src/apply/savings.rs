@@ -23,7 +23,8 @@ pub(super) fn count(draft: &mut Draft<'_>) -> Result<(), StoreError> {
         if !may_count || ![objects::FAMILY, versions::FAMILY, parts::FAMILY].contains(family) {
             continue;
         }
-        let (bucket, before) = (keys::buckets::id(key)?, draft.stored(*family, key)?);
+        let bucket = keys::buckets::id(key)?;
+        let before = draft.stored(*family, key)?;
         for (value, sign) in [(before.as_deref(), -1), (after.as_deref(), 1)] {
             let Some((layout, with_manifest)) = content(*family, key, value)? else { continue };
             let blobs = shares::blobs(&layout);
@@ -77,7 +78,8 @@ pub(super) fn hold(
     change: i64,
 ) -> Result<(), StoreError> {
     let before = shared.holders.remove(&bucket).unwrap_or(0);
-    let (after, elsewhere) = (before.saturating_add_signed(change), shared.holders.values().sum::<u64>());
+    let after = before.saturating_add_signed(change);
+    let elsewhere = shared.holders.values().sum::<u64>();
     shared.holders.extend((after > 0).then_some((bucket, after)));
     let saved = |references: u64| (references.saturating_sub(1) * shared.len).cast_signed();
     let of_account = saved(elsewhere + after) - saved(elsewhere + before);

@@ -67,7 +67,8 @@ pub(super) fn add_imported_record(
     is_shared: bool,
 ) -> Result<(), StoreError> {
     for blob @ (id, segment) in blobs(&object.layout) {
-        let (old, bytes) = (draft.get(&keys::undo::shares(id))?, segment.map_or(object.len, |segment| segment.len));
+        let old = draft.get(&keys::undo::shares(id))?;
+        let bytes = segment.map_or(object.len, |segment| segment.len);
         let known = old.unwrap_or(Shares { account, bytes, rows: is_shared.into(), records: 0 });
         settle(draft, blob, old, Shares { records: known.records + 1, ..known })?;
     }
@@ -85,7 +86,8 @@ pub(super) fn drop_record(draft: &mut Draft<'_>, object: &Object) -> Result<(), 
 /// Adds the references of a row that gets the object of a record.
 pub(super) fn add_row(draft: &mut Draft<'_>, bucket: BucketId, object: &Object) -> Result<(), StoreError> {
     for blob in blobs(&object.layout) {
-        let (old, row) = (recorded(draft, blob.0)?, keys::blobs::row(blob.0));
+        let old = recorded(draft, blob.0)?;
+        let row = keys::blobs::row(blob.0);
         settle(draft, blob, Some(old), Shares { rows: old.rows + 1, ..old })?;
         // Repair finds a blob's account by its bucket, which may have been made again.
         if let Some(BlobState::Named { bucket: first, key, len, chunk_bytes }) = draft.get(&row)?
@@ -105,7 +107,8 @@ fn recorded(draft: &Draft<'_>, blob: BlobId) -> Result<Shares, StoreError> {
 
 fn settle(draft: &mut Draft<'_>, blob: Blob, old: Option<Shares>, new: Shares) -> Result<(), StoreError> {
     let kept = |shares: Shares| if shares.rows == 0 && shares.records > 0 { shares.bytes } else { 0 };
-    let (before, after) = (old.map_or(0, kept), kept(new));
+    let before = old.map_or(0, kept);
+    let after = kept(new);
     if before != after {
         undo::resize(draft, new.account, |size| size.bytes = (size.bytes + after).saturating_sub(before))?;
     }

@@ -18,10 +18,12 @@ use std::collections::{BTreeMap, btree_map::Entry};
 pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
     match command {
         UndoCommand::SetDefault { days, settings } => {
-            let (now, undo) = (draft.time(), &mut draft.cell.undo);
+            let now = draft.time();
+            let undo = &mut draft.cell.undo;
             if settings > undo.settings {
                 undo.since = if undo.days == 0 { now } else { undo.since };
-                (undo.days, undo.settings) = (days, settings);
+                undo.days = days;
+                undo.settings = settings;
             }
         }
         UndoCommand::SetDays { account, days } => protections::change_undo_days(draft, account, days)?,
@@ -94,11 +96,13 @@ pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
     if !draft.cell.undo.is_used() {
         return Ok(());
     }
-    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut names = BTreeMap::new();
     for ((family, key), value) in draft.writes() {
         all.extend(changed(draft, (*family, key), value.as_deref(), &mut names)?);
     }
-    let (now, mut is_logged) = (draft.time(), BTreeMap::new());
+    let now = draft.time();
+    let mut is_logged = BTreeMap::new();
     for Changed { account, bucket, kind, key, before } in all {
         let has_log = match is_logged.entry(account) {
             Entry::Occupied(known) => *known.get(),
@@ -180,10 +184,13 @@ pub(super) fn forget(
     let Some(log) = draft.get(&keys::undo::log(account))? else { return Ok(()) };
     let running = draft.get(&keys::undo::rewind(account))?.filter(|rewind| rewind.ended.is_none());
     let to = running.map_or(to, |rewind| to.min(rewind.target.at));
-    let (mut cursor, times) = (draft.cursor(keys::replays::FAMILY), keys::undo::times(account));
+    let mut cursor = draft.cursor(keys::replays::FAMILY);
+    let times = keys::undo::times(account);
     // Past the tombstones of the records before.
     cursor.seek(&[&times[..], &log.forgotten.0.to_be_bytes()].concat())?;
-    let (mut weight, mut records, mut last) = (0, 0, None);
+    let mut weight = 0;
+    let mut records = 0;
+    let mut last = None;
     while let Some((rest, _)) = within(&*cursor, &times).filter(|_| weight < FORGOTTEN_PER_COMMAND) {
         let (time, kind, row) = keys::undo::of_time(account, rest)?;
         if time > to {
@@ -196,14 +203,18 @@ pub(super) fn forget(
         }
         draft.delete(row);
         draft.delete_at(keys::replays::FAMILY, [&times, rest].concat());
-        (weight, records, last) = (weight + 1, records + 1, Some(time));
+        weight = weight + 1;
+        records = records + 1;
+        last = Some(time);
         cursor.advance()?;
     }
     if let Some(last) = last {
         let shortened = is_early.then_some(draft.time());
         resize(draft, account, |size| size.records = size.records.saturating_sub(records))?;
         change_log(draft, account, |log| {
-            (log.forgotten, log.since, log.shortened) = (last, log.since.max(last), shortened.or(log.shortened));
+            log.forgotten = last;
+            log.since = log.since.max(last);
+            log.shortened = shortened.or(log.shortened);
         })?;
     }
     if records >= log.size.records && draft.get(&accounts::record(account))?.is_none() {

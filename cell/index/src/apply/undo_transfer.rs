@@ -18,7 +18,8 @@ use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: LogTransfer) -> Decision<()> {
-    let (presence, row) = (moves::residence(draft, account)?.presence, keys::undo::position(account));
+    let presence = moves::residence(draft, account)?.presence;
+    let row = keys::undo::position(account);
     match command {
         LogTransfer::Advance => draft.cell.time = Timestamp(draft.time().0 + 1),
         LogTransfer::Import { began, page } if presence == (Presence::Copy { began }) => import(draft, account, *page)?,
@@ -63,7 +64,8 @@ fn import(draft: &mut Draft<'_>, account: AccountId, page: LogPage) -> Decision<
     if draft.time() < time {
         return Err(Refusal::ClockBehind.into());
     }
-    let (size, oldest) = (draft.cell.undo.size, records.first().map(|(record, _)| record.time));
+    let size = draft.cell.undo.size;
+    let oldest = records.first().map(|(record, _)| record.time);
     undo::change_log(draft, account, |log| {
         log.since = if from.is_some() { log.since.max(since) } else { since };
         // The search for old records begins at `forgotten`.
@@ -129,7 +131,8 @@ fn reference(draft: &mut Draft<'_>, account: AccountId, record: &MovedRecord, ob
 
 /// Refuses growth beyond the cell's capacity, which the cell would otherwise undo by shortening logs. `before` is the size of all logs before the page.
 fn within_capacity(draft: &Draft<'_>, before: UndoSize) -> Decision<()> {
-    let (usage, after) = (draft.cell.usage, draft.cell.undo.size);
+    let usage = draft.cell.usage;
+    let after = draft.cell.undo.size;
     let bytes = if draft.cell_format >= crate::format::V15 { draft.cell.stored_bytes() } else { usage.bytes };
     for (what, usage, before, after, max) in [
         (CapacityDimension::Bytes, bytes, before.bytes, after.bytes, draft.capacity.bytes),

@@ -30,7 +30,8 @@ pub(super) struct At<'c> {
 
 /// Starts an upload.
 pub(super) fn create(draft: &mut Draft<'_>, at: At<'_>, upload: &Upload) -> Decision {
-    let (state, marks) = (usage::bucket(draft, at.bucket)?, &upload.marks);
+    let state = usage::bucket(draft, at.bucket)?;
+    let marks = &upload.marks;
     encryption::check_key(draft, state.owner, upload.encryption.as_ref())?;
     if state.mode.object_lock.is_none() && (marks.retention.is_some() || marks.legal_hold) {
         return Err(Refusal::NoObjectLock.into());

@@ -91,7 +91,8 @@ fn within_stored_quota(draft: &Draft<'_>, account: AccountId, logical: u64, chan
 
 /// Refuses growth beyond the cell's capacity.
 pub(super) fn within_capacity(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
-    let (used, after) = (draft.cell.usage, change.of_cell(state.owner).settle(draft.cell.usage));
+    let used = draft.cell.usage;
+    let after = change.of_cell(state.owner).settle(draft.cell.usage);
     let saved = draft.cell.sharing.saved;
     let excess = saved.min(0).unsigned_abs();
     let (used_bytes, bytes_after) = if draft.cell_format >= V15 && saved > 0 && after.bytes > draft.capacity.bytes {

@@ -11,7 +11,8 @@ use bulkhead_model::{Timestamp, erasure::Scheme};
 
 #[test]
 fn coding_records_have_the_bytes_they_were_released_with() {
-    let (mut lines, time) = (Lines(Vec::new()), Timestamp(3));
+    let mut lines = Lines(Vec::new());
+    let time = Timestamp(3);
     for (scheme, phase) in [(Scheme::FivePlusFour, Phase::Coded), (Scheme::NinePlusSix, Phase::ShardsOnly)] {
         lines.add(&format!("CodedBlob.{phase:?}"), &CodedBlob { scheme, len: 5, chunk_bytes: 8, phase, since: time });
     }

@@ -10,9 +10,12 @@ use bulkhead_moves::{Order, call::Terms, discard::DiscardProof};
 
 #[test]
 fn proofs_have_the_bytes_they_were_released_with() {
-    let (mut lines, account, epoch) = (Lines::default(), account(), Epoch(2));
+    let mut lines = Lines::default();
+    let account = account();
+    let epoch = Epoch(2);
     let forget = |proof| MoveCommand::ProvenForget { account, step: 1, proof };
-    let (order, terms) = (Order::Discard { began: epoch }, Terms::default());
+    let order = Order::Discard { began: epoch };
+    let terms = Terms::default();
     for (name, command) in [
         ("Provisional", MoveCommand::ProvenOrder { account, order, terms, proof: DiscardProof::Provisional }),
         ("Tombstone", forget(DiscardProof::Tombstone { epoch })),

@@ -35,16 +35,24 @@ pub(super) fn add(lines: &mut Lines) {
     for (name, encryption) in [("moved", moved), ("named", named), ("customer", customer.clone())] {
         lines.add(&format!("Object.encryption.{name}"), &Object { encryption: Some(encryption), ..object() });
     }
-    let (initiated, headers, marks) = (Timestamp(1), ContentHeaders::default(), Marks::default());
+    let initiated = Timestamp(1);
+    let headers = ContentHeaders::default();
+    let marks = Marks::default();
     lines.add(
         "Upload.encryption",
         &Upload { initiated, headers, checksum: None, marks, encryption: Some(customer), weight: 0 },
     );
-    let (owner, mode, usage) = (account(), Default::default(), Usage::default());
+    let owner = account();
+    let mode = Default::default();
+    let usage = Usage::default();
     let encryption = BucketEncryption { default: default(), allows_customer_keys: true };
-    let (id, created, claim) = (BucketId(1), Timestamp(1), ClaimId(2));
+    let id = BucketId(1);
+    let created = Timestamp(1);
+    let claim = ClaimId(2);
     lines.add("Bucket.encryption", &Bucket { id, owner, created, claim, location: None, mode, encryption });
-    let (name, metered, has_default_key) = ("b".into(), Default::default(), true);
+    let name = "b".into();
+    let metered = Default::default();
+    let has_default_key = true;
     let state = BucketState {
         owner,
         name,
@@ -70,7 +78,9 @@ pub(super) fn add(lines: &mut Lines) {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (bucket, account, by_account) = (BucketId(1), account(), encryption(KeyKind::Account));
+    let bucket = BucketId(1);
+    let account = account();
+    let by_account = encryption(KeyKind::Account);
     let put = PutObject { encryption: Some(by_account.clone()), assumes_no_default_key: true, ..put_object() };
     let create = Command::CreateUpload {
         bucket,

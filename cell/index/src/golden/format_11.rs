@@ -16,7 +16,8 @@ const KEY: Bytes = Bytes::from_static(b"k");
 
 pub(super) fn add(lines: &mut Lines) {
     lines.add("CellState.withheld", &CellState { withheld: 3, ..CellState::default() });
-    let (objects_to, versions_to) = (Some(vec![1]), Some(vec![2]));
+    let objects_to = Some(vec![1]);
+    let versions_to = Some(vec![2]);
     lines.add("Dropped.objects", &DeletedBucket { has_objects: true, objects_to, versions_to, ..Default::default() });
     let state = BucketState {
         owner: account(),
@@ -39,7 +40,8 @@ pub(super) fn add(lines: &mut Lines) {
         ("Fenced", Presence::Fenced { epoch }, Scan::Account { after: KEY }),
         ("Copy", Presence::Copy { began: epoch }, Scan::AccessKeys { after: KEY }),
     ] {
-        let (position, metered_since) = (Position { feed: Some((300, 1)), scan }, Some(Timestamp(6)));
+        let position = Position { feed: Some((300, 1)), scan };
+        let metered_since = Some(Timestamp(6));
         let residence = Residence { presence, step: 2, position, claims: ClaimId(4), served_from: 5, metered_since };
         lines.add(&format!("Residence.{name}"), &residence);
     }
@@ -55,7 +57,9 @@ pub(super) fn add(lines: &mut Lines) {
 }
 
 fn commands() -> Vec<(&'static str, MoveCommand)> {
-    let (account, began, epoch) = (account(), Epoch(3), Epoch(4));
+    let account = account();
+    let began = Epoch(3);
+    let epoch = Epoch(4);
     let terms = || Terms { follower: "f".into(), claims: ClaimId(5), served_from: 6 };
     let order = |order| MoveCommand::Order { account, order, terms: terms() };
     vec![
@@ -82,7 +86,8 @@ fn page() -> Page {
         mode: Default::default(),
         encryption: Default::default(),
     };
-    let (metered_as, held) = (BucketId(6), (1 << 70, Timestamp(7)));
+    let metered_as = BucketId(6);
+    let held = (1 << 70, Timestamp(7));
     let head = Some(BucketHead { bucket, last_version: 4, last_lifecycle: 5, metered_as, held });
     Page {
         position: Position { feed: None, scan: Scan::Bucket { name: "b".into(), after: Some((3, KEY)) } },

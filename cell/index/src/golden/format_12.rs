@@ -10,7 +10,9 @@ use crate::{
 use bulkhead_model::{ClaimId, Timestamp};
 
 pub(super) fn add(lines: &mut Lines) {
-    let (account, size, time) = (account(), UndoSize { bytes: 1, records: 2 }, Timestamp(3));
+    let account = account();
+    let size = UndoSize { bytes: 1, records: 2 };
+    let time = Timestamp(3);
     let undo = CellUndo { days: 7, settings: 4, since: time, has_exceptions: true, size, shared: 5 };
     lines.add("CellState.undo", &CellState { undo, ..CellState::default() });
     lines.add(
@@ -24,7 +26,9 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Refusal::OutsideUndoLog));
     let target = || Target { at: time, bucket: Some("b".into()), prefix: Some("p".into()) };
     let counts = Counts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
-    let (began, ended, failures) = (Timestamp(4), Some(Timestamp(5)), vec!["f".into()]);
+    let began = Timestamp(4);
+    let ended = Some(Timestamp(5));
+    let failures = vec!["f".into()];
     lines.add(
         "Restore",
         &Rewind {
@@ -42,7 +46,8 @@ pub(super) fn add(lines: &mut Lines) {
         },
     );
     let step = |work, next| UndoCommand::Rewind { account, id: 1, step: 2, page: Page { work, compared: 3, next } };
-    let (name, from) = (|| "b".to_owned(), || "k".to_owned());
+    let name = || "b".to_owned();
+    let from = || "k".to_owned();
     for (name, command) in [
         ("SetDefault", UndoCommand::SetDefault { days: 7, settings: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),

@@ -14,7 +14,10 @@ use bulkhead_model::Timestamp;
 use bytes::Bytes;
 
 pub(super) fn add(lines: &mut Lines) {
-    let (account, bucket, version, time) = (account(), BucketId(1), VersionId(2), Timestamp(3));
+    let account = account();
+    let bucket = BucketId(1);
+    let version = VersionId(2);
+    let time = Timestamp(3);
     lines.add("CellState.has_pins", &CellState { has_pins: true, ..CellState::default() });
     lines.add("CellState.replicates", &CellState { replicates: true, ..CellState::default() });
     lines.add("KeyRegion", &KeyRegion("r".into()));
@@ -24,7 +27,8 @@ pub(super) fn add(lines: &mut Lines) {
         lines.add(&format!("Marker.{status:?}"), &Marker { is_null: false, replication: Some(status) });
     }
     let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
-    let (record, body) = (|| Bytes::from_static(&[1]), || Some(Bytes::from_static(&[2])));
+    let record = || Bytes::from_static(&[1]);
+    let body = || Some(Bytes::from_static(&[2]));
     let versions = vec![Settlement { key: "k".into(), version, revision: 4, status: Some(Status::Failed) }];
     for (name, command) in [
         ("Pin", Command::Move(MoveCommand::Pin { account, follower: "f".into() })),

@@ -74,7 +74,9 @@ fn changes() -> Vec<BucketChange> {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (bucket, key, upload) = (BucketId(1), || "k".to_owned(), UploadId(7));
+    let bucket = BucketId(1);
+    let key = || "k".to_owned();
+    let upload = UploadId(7);
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let deletion = DeleteObject {
         key: key(),
@@ -154,7 +156,9 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
 }
 
 pub(super) fn add(lines: &mut Lines) {
-    let (owner, claim, usage) = (account(), ClaimId(5), Usage { bytes: 300, objects: 2 });
+    let owner = account();
+    let claim = ClaimId(5);
+    let usage = Usage { bytes: 300, objects: 2 };
     let version = Some(Version { id: ID, is_null: true });
     lines.add("Object.version", &Object { version, marks: marks(), ..object() });
     lines.add(
@@ -178,7 +182,8 @@ pub(super) fn add(lines: &mut Lines) {
         encryption: Default::default(),
     };
     lines.add("Bucket.mode", &bucket);
-    let (name, mode) = ("bucket".into(), mode());
+    let name = "bucket".into();
+    let mode = mode();
     let state = BucketState {
         owner,
         name,

@@ -25,7 +25,9 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("CellState.metering", &CellState { metering: Timestamp(3), ..CellState::default() });
     let usage = Usage { bytes: 300, objects: 2 };
     let metered = Meter { byte_ms: 1 << 70, to: Timestamp(3), versions: 7 };
-    let (owner, name, mode) = (account(), "b".to_owned(), BucketMode::default());
+    let owner = account();
+    let name = "b".to_owned();
+    let mode = BucketMode::default();
     lines.add(
         "BucketState.metered",
         &BucketState {
@@ -51,8 +53,11 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("Logging", &logging);
     let account = account();
     let traffic = MeterCommand::Traffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
-    let (new_key, deleted_keys) = (Some((key(), credential())), vec![key()]);
-    let (record, limits, settings) = (record(), limits(), settings());
+    let new_key = Some((key(), credential()));
+    let deleted_keys = vec![key()];
+    let record = record();
+    let limits = limits();
+    let settings = settings();
     let whole = SetAccount { account, creates: true, record, limits, settings, new_key, deleted_keys };
     for (name, command) in [
         ("SetAccount", Command::SetAccount(Box::new(whole))),

@@ -107,7 +107,8 @@ fn credential() -> Credential {
 }
 
 fn part() -> Part {
-    let (etag, checksum) = (Etag { md5: [2; 16], parts: None }, Some(checksum()));
+    let etag = Etag { md5: [2; 16], parts: None };
+    let checksum = Some(checksum());
     Part {
         len: 5 << 20,
         etag,
@@ -166,7 +167,9 @@ fn put_object() -> PutObject {
 }
 
 fn create_upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Command {
-    let (key, upload, marks) = ("k".into(), UploadId(7), Marks::default());
+    let key = "k".into();
+    let upload = UploadId(7);
+    let marks = Marks::default();
     Command::CreateUpload { bucket: BucketId(1), key, upload, headers: headers(), checksum, marks, encryption: None }
 }
 
@@ -188,12 +191,15 @@ fn limits() -> LimitsRecord {
 }
 
 fn settings() -> Settings {
-    let (bytes, disabled_keys) = (Some(300), vec![key()]);
+    let bytes = Some(300);
+    let disabled_keys = vec![key()];
     Settings { bytes, objects: None, buckets: Some(2), suspended: true, disabled_keys, version: 3, reserved: None }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (bucket, upload, object_key) = (BucketId(1), UploadId(7), || "k".to_owned());
+    let bucket = BucketId(1);
+    let upload = UploadId(7);
+    let object_key = || "k".to_owned();
     let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     let name = || "bucket".to_owned();
     vec![
@@ -294,7 +300,8 @@ impl Lines {
 
 /// Every record with a checksum, using algorithms that need format 3.
 fn add_format_3(lines: &mut Lines) {
-    let (checksum, algorithm) = (Some(checksum_of_format_3()), ChecksumAlgorithm::Sha512);
+    let checksum = Some(checksum_of_format_3());
+    let algorithm = ChecksumAlgorithm::Sha512;
     lines.add("Object.XxHash3", &Object { checksum: checksum.clone(), ..object() });
     lines.add("Part.XxHash3", &Part { checksum: checksum.clone(), ..part() });
     let chosen = Some((algorithm, ChecksumKind::Composite));
@@ -309,7 +316,9 @@ fn add_format_3(lines: &mut Lines) {
             weight: 0,
         },
     );
-    let (bucket, key, upload) = (BucketId(1), "k".to_owned(), UploadId(7));
+    let bucket = BucketId(1);
+    let key = "k".to_owned();
+    let upload = UploadId(7);
     for (name, command) in [
         ("PutObject.XxHash3", Command::PutObject(PutObject { checksum: checksum.clone(), ..put_object() })),
         (
@@ -361,7 +370,9 @@ fn cell_state(usage: Usage) -> CellState {
 
 fn add_records(lines: &mut Lines) {
     let usage = Usage { bytes: 300, objects: 2 };
-    let (owner, claim, location) = (account(), ClaimId(5), Some("eu".to_owned()));
+    let owner = account();
+    let claim = ClaimId(5);
+    let location = Some("eu".to_owned());
     lines.add("Account", &record());
     lines.add("AccountTotals", &AccountTotals { usage, buckets: 3, keys: 4, uploads: 5 });
     lines.add("LimitsRecord", &limits());
@@ -425,7 +436,8 @@ fn lines() -> Vec<String> {
     let mut lines = Lines::default();
     add_records(&mut lines);
     for (name, command) in commands() {
-        let (request, routed) = (Some(RequestId(0xFF)), Some((account(), Epoch(4))));
+        let request = Some(RequestId(0xFF));
+        let routed = Some((account(), Epoch(4)));
         lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(1), request, routed, cause: None, command });
     }
     for (name, outcome) in outcomes() {
@@ -458,7 +470,8 @@ fn every_format_has_the_bytes_it_was_released_with() {
     for (version, pinned) in (1..).zip(PINNED) {
         // Matches the space behind the name and the version byte.
         let is_of = |line: &&String| line.contains(&format!(" {version:02x}"));
-        let (now, pinned): (Vec<_>, Vec<_>) = (lines.iter().filter(is_of).collect(), pinned.lines().collect());
+        let now: Vec<_> = lines.iter().filter(is_of).collect();
+        let pinned: Vec<_> = pinned.lines().collect();
         assert_eq!(now, pinned, "version {version} now:\n{now:#?}\n");
     }
 }

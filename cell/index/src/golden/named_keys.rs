@@ -11,7 +11,8 @@ use bulkhead_model::Timestamp;
 
 #[test]
 fn named_keys_have_the_bytes_they_were_released_with() {
-    let (mut lines, id) = (Lines(Vec::new()), NamedKeyId([7; 16]));
+    let mut lines = Lines(Vec::new());
+    let id = NamedKeyId([7; 16]);
     let key = NamedKey {
         id,
         created: Timestamp(1),

@@ -16,7 +16,10 @@ use bulkhead_replica::record::append;
 
 #[test]
 fn notifications_have_the_bytes_they_were_released_with() {
-    let (mut lines, bucket, id, time) = (Lines(Vec::new()), BucketId(1), QueueId(2), Timestamp(3));
+    let mut lines = Lines(Vec::new());
+    let bucket = BucketId(1);
+    let id = QueueId(2);
+    let time = Timestamp(3);
     let filter = Filter { kinds: vec![Kind::Copy], prefix: "p".into(), suffix: "s".into() };
     let stated = StatedRule { arn: "a".into(), events: vec!["e".into()], filter: vec![("n".into(), "v".into())] };
     let rules = Notifications(vec![Rule {
@@ -43,7 +46,8 @@ fn notifications_have_the_bytes_they_were_released_with() {
     ] {
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause, command });
     }
-    let (version, content) = (Some(VersionName::Null), Some((6, etag())));
+    let version = Some(VersionName::Null);
+    let content = Some((6, etag()));
     let object = Some(ObjectEvent {
         version,
         content,

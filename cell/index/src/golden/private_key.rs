@@ -9,7 +9,8 @@ use bulkhead_model::Timestamp;
 
 #[test]
 fn the_private_key_has_the_bytes_it_was_released_with() {
-    let (mut lines, key) = (Lines(Vec::new()), PrivateKey(vec![7]));
+    let mut lines = Lines(Vec::new());
+    let key = PrivateKey(vec![7]);
     lines.add("PrivateKey", &key);
     let command = Command::Move(MoveCommand::CreatePrivateKey(key));
     lines.add("Command", &Envelope { time: Timestamp(1), request: None, routed: None, cause: None, command });

@@ -29,7 +29,8 @@ fn add_settings(lines: &mut Lines) {
     let dead_letters = Some(DeadLetters { queue: "d".into(), receives_max: 5 });
     let queue =
         Queue { dead_letters, attributes: pairs("a"), tags: pairs("t"), ..Queue::new("q".into(), QueueId(1), TIME) };
-    let (dead_letter_queue, attributes) = (Some("d".into()), pairs("s"));
+    let dead_letter_queue = Some("d".into());
+    let attributes = pairs("s");
     let subscriptions = vec![Subscription {
         id: ID,
         queue: "q".into(),
@@ -51,10 +52,11 @@ fn add_settings(lines: &mut Lines) {
 }
 
 fn add_commands(lines: &mut Lines) {
-    let (queue, receipt) =
-        (|| QueueRef { name: "q".into(), created: TIME }, Receipt { number: 1, id: ID, receives: 2 });
+    let queue = || QueueRef { name: "q".into(), created: TIME };
+    let receipt = Receipt { number: 1, id: ID, receives: 2 };
     let messages = vec![NewMessage { id: ID, delay_seconds: Some(4), sealed: vec![5].into() }];
-    let (destination, allowed) = (Some("d".into()), vec!["a".into()]);
+    let destination = Some("d".into());
+    let allowed = vec!["a".into()];
     for (name, command) in [
         (
             "Send",
@@ -97,10 +99,12 @@ fn queues_have_the_bytes_they_were_released_with() {
         body: Body::Sealed(vec![8].into()),
     };
     lines.add("Message", &message);
-    let (queue, key) = (QueueRef { name: "q".into(), created: TIME }, Some(AccountKeyId([1; 8])));
+    let queue = QueueRef { name: "q".into(), created: TIME };
+    let key = Some(AccountKeyId([1; 8]));
     let rescue = QueueCommand::Rescue { queue, key, number: 7, message: Box::new(message.clone()) };
     add_command(&mut lines, "Rescue", Command::Queue(account(), rescue));
-    let (allowed, state) = (vec!["a".into()], RedriveState::Failed { destination: Some("d".into()) });
+    let allowed = vec!["a".into()];
+    let state = RedriveState::Failed { destination: Some("d".into()) };
     let redrive =
         Some(Redrive { started: TIME, destination: None, allowed, per_second: Some(4), total: 5, moved: 6, state });
     lines.add("Activity", &Activity { dropped: 1, last_dropped: Some(TIME), expired: 2, last_expired: None, redrive });

@@ -12,7 +12,8 @@ use bulkhead_model::{
 
 #[test]
 fn tombstones_and_notes_have_the_bytes_they_were_released_with() {
-    let (mut lines, account) = (Lines(Vec::new()), AccountId::new(123_456_789_012).expect("twelve digits"));
+    let mut lines = Lines(Vec::new());
+    let account = AccountId::new(123_456_789_012).expect("twelve digits");
     let what = Deleted::Bucket { name: "abc".into(), claim: ClaimId(7) };
     lines.add("Tombstone", &StoredTombstone(Tombstone { account, what, epoch: Epoch(2) }));
     lines.add("FleetNotes", &FleetNotes("n".into()));

@@ -13,7 +13,9 @@ use bulkhead_model::Timestamp;
 
 #[test]
 fn relocations_have_the_bytes_they_were_released_with() {
-    let (mut lines, mut kept, time) = (Lines(Vec::new()), Ranges::default(), Timestamp(3));
+    let mut lines = Lines(Vec::new());
+    let mut kept = Ranges::default();
+    let time = Timestamp(3);
     lines.add("FeedEntry", &FeedEntry { time, rows: Vec::new(), is_relocation: true });
     kept.add(4..9);
     let new = Source { segment: Segment { blob: 6.into(), len: 5, chunk_bytes: 8 }, origin: 6.into(), pieces: 2 };

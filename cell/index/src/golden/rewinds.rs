@@ -14,9 +14,12 @@ use bytes::Bytes;
 
 #[test]
 fn guarded_rewinds_have_the_bytes_they_were_released_with() {
-    let (mut lines, account, time) = (Lines::default(), account(), Timestamp(3));
+    let mut lines = Lines::default();
+    let account = account();
+    let time = Timestamp(3);
     let target = || Target { at: Timestamp(1), bucket: None, prefix: None };
-    let (minimum, paused) = (TransitionMinimum::All128K, ["r".to_owned()].into());
+    let minimum = TransitionMinimum::All128K;
+    let paused = ["r".to_owned()].into();
     lines.add("Lifecycle.paused", &Lifecycle { revision: 1, rules: Vec::new(), minimum, paused });
     lines.add("Object.HeldReplica", &Object { replication: Some(Status::HeldReplica), ..object() });
     let rewind = Rewind {
@@ -34,7 +37,9 @@ fn guarded_rewinds_have_the_bytes_they_were_released_with() {
     };
     lines.add("Restore.is_guarded", &rewind);
     let version = Received::Version { object: Bytes::from_static(&[1]), body: None };
-    let (began, epoch, terms) = (Epoch(1), Epoch(2), Terms::default());
+    let began = Epoch(1);
+    let epoch = Epoch(2);
+    let terms = Terms::default();
     for (name, command) in [
         ("Version", Command::Replica(ReplicationCommand::Receive { bucket: BucketId(1), key: "k".into(), version })),
         (

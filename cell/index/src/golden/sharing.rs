@@ -13,11 +13,16 @@ use bulkhead_model::Timestamp;
 
 #[test]
 fn shared_blobs_have_the_bytes_they_were_released_with() {
-    let (mut lines, account, bucket, time) = (Lines::default(), account(), BucketId(1), Timestamp(3));
+    let mut lines = Lines::default();
+    let account = account();
+    let bucket = BucketId(1);
+    let time = Timestamp(3);
     let runs = vec![Run { source: Some(0), offset: 2, len: 3 }, Run { source: None, offset: 0, len: 4 }];
     let manifest = Some(Box::new(Manifest { pieces: vec![5], runs }));
     let part = Box::new(Part { manifest: manifest.clone(), origins: [(blob(), 9.into())].into(), ..part() });
-    let (origin, hints, holders) = (blob(), vec![7], [(bucket, 2)].into());
+    let origin = blob();
+    let hints = vec![7];
+    let holders = [(bucket, 2)].into();
     lines.add("Object", &Object { manifest: manifest.clone(), ..object() });
     lines.add("Part", &*part);
     lines.add("SharedBlob", &SharedBlob { account, origin, len: 8, chunk_bytes: 6, pieces: 5, hints, holders });

@@ -18,8 +18,12 @@ use bytes::Bytes;
 
 #[test]
 fn storage_classes_have_the_bytes_they_were_released_with() {
-    let (mut lines, bucket, time, mut rules) = (Lines::default(), BucketId(1), Timestamp(3), rules());
-    let (headers, marks) = (|| headers().with_class(StorageClass::Glacier), Marks::default);
+    let mut lines = Lines::default();
+    let bucket = BucketId(1);
+    let time = Timestamp(3);
+    let mut rules = rules();
+    let headers = || headers().with_class(StorageClass::Glacier);
+    let marks = Marks::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
     lines.add(
         "Upload",
@@ -31,7 +35,9 @@ fn storage_classes_have_the_bytes_they_were_released_with() {
         lines.add(&format!("Replication.{}", class.name()), &rules);
     }
     let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
-    let (key, upload, record) = ("k".into(), UploadId(2), || Bytes::from_static(&[V14]));
+    let key = "k".into();
+    let upload = UploadId(2);
+    let record = || Bytes::from_static(&[V14]);
     let put = PutObject { headers: headers(), ..put(bucket, "k", 1, 0, Layout::Inline(blob()), None) };
     let create = Command::CreateUpload {
         bucket,
@@ -58,7 +64,10 @@ fn storage_classes_have_the_bytes_they_were_released_with() {
 
 #[test]
 fn transitions_have_the_bytes_they_were_released_with() {
-    let (mut lines, bucket, time, class) = (Lines::default(), BucketId(1), Timestamp(3), StorageClass::Glacier);
+    let mut lines = Lines::default();
+    let bucket = BucketId(1);
+    let time = Timestamp(3);
+    let class = StorageClass::Glacier;
     let schedules = [Schedule::Days(7), Schedule::Date(time), Schedule::Noncurrent { days: 8, keep: Some(9) }];
     let rule = Rule {
         id: "r".into(),
@@ -69,7 +78,8 @@ fn transitions_have_the_bytes_they_were_released_with() {
         abort_uploads_days: Some(5),
         transitions: schedules.map(|schedule| Transition { schedule, class }).into(),
     };
-    let (rules, minimum) = (vec![rule], TransitionMinimum::All128K);
+    let rules = vec![rule];
+    let minimum = TransitionMinimum::All128K;
     lines.add("Lifecycle", &Lifecycle { revision: 1, rules: rules.clone(), minimum, paused: [].into() });
     let due = |class| DueTransition { key: "k".into(), version: VersionId(2), is_current: true, class, rule: 4 };
     for (name, command) in [

@@ -13,11 +13,13 @@ use bulkhead_model::{Epoch, Timestamp};
 
 #[test]
 fn the_transfer_of_undo_logs_has_the_bytes_it_was_released_with() {
-    let (mut lines, time) = (Lines::default(), Timestamp(3));
+    let mut lines = Lines::default();
+    let time = Timestamp(3);
     let position = || LogPosition { after: vec![1].into(), end: Some(LogEnd { epoch: Epoch(2), feed: 4 }) };
     lines.add("UndoLog.arrived", &UndoLog { arrived: Some(time), ..UndoLog::default() });
     lines.add("LogPosition", &position());
-    let (before, body) = (Some(vec![5].into()), Some(vec![6].into()));
+    let before = Some(vec![5].into());
+    let body = Some(vec![6].into());
     let records =
         vec![MovedRecord { time, bucket: "b".into(), kind: 0, key: "k".into(), before, body, is_shared: true }];
     let page =

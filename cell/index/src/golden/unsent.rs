@@ -13,8 +13,11 @@ use bytes::Bytes;
 
 #[test]
 fn kept_versions_have_the_bytes_they_were_released_with() {
-    let (mut lines, bucket, time) = (Lines(Vec::new()), BucketId(1), Timestamp(3));
-    let (version, failed_over) = (Version { id: VersionId(2), is_null: true }, Some(Timestamp(4)));
+    let mut lines = Lines(Vec::new());
+    let bucket = BucketId(1);
+    let time = Timestamp(3);
+    let version = Version { id: VersionId(2), is_null: true };
+    let failed_over = Some(Timestamp(4));
     let origin = Origin { version, modified: time, failed_over, has_lost_key: true, replica: Some(Status::Replica) };
     lines.add("Origin", &origin);
     let kept = Kept { bucket: "b".into(), key: "k/l".into(), origin };
@@ -34,7 +37,8 @@ fn kept_versions_have_the_bytes_they_were_released_with() {
 
 #[test]
 fn replication_jobs_have_the_bytes_they_were_released_with() {
-    let (mut lines, time) = (Lines(Vec::new()), Timestamp(3));
+    let mut lines = Lines(Vec::new());
+    let time = Timestamp(3);
     let command = Command::Replica(ReplicationCommand::BeginJob { account: account() });
     lines.add("BeginJob", &Envelope { time, request: None, routed: None, cause: None, command });
     lines.add("LatestJob", &LatestJob(2));

@@ -17,7 +17,8 @@ pub fn account_key(account: AccountId) -> Row<AccountKey> {
 
 /// Up to `max` keys of the accounts whose ids are `first` or higher.
 pub fn account_keys(reader: &dyn Reader, first: u64, max: usize) -> Result<Vec<(AccountId, AccountKey)>, StoreError> {
-    let (mut cursor, mut keys) = (reader.cursor(accounts::FAMILY), Vec::new());
+    let mut cursor = reader.cursor(accounts::FAMILY);
+    let mut keys = Vec::new();
     cursor.seek(&from(first))?;
     while let Some((id, value)) = within(&*cursor, &[ACCOUNT_KEY]).filter(|_| keys.len() < max) {
         keys.push((accounts::account("an account's key", id)?, format::decode(value)?));

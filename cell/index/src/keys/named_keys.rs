@@ -39,7 +39,9 @@ pub fn aliases(account: AccountId) -> Vec<u8> {
 
 /// The ids of an account's keys, in order.
 pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, StoreError> {
-    let (mut cursor, prefix, mut ids) = (reader.cursor(accounts::FAMILY), keys(account), Vec::new());
+    let mut cursor = reader.cursor(accounts::FAMILY);
+    let prefix = keys(account);
+    let mut ids = Vec::new();
     cursor.seek(&prefix)?;
     while let Some((id, _)) = within(&*cursor, &prefix) {
         ids.push(NamedKeyId(id.try_into().map_err(|_| short(WHAT))?));
@@ -54,7 +56,8 @@ pub fn following(
     after: Option<(AccountId, NamedKeyId)>,
     max: usize,
 ) -> Result<Vec<(AccountId, NamedKey)>, StoreError> {
-    let (mut cursor, mut found) = (reader.cursor(accounts::FAMILY), Vec::new());
+    let mut cursor = reader.cursor(accounts::FAMILY);
+    let mut found = Vec::new();
     cursor.seek(&after.map_or(vec![KEY], |(account, id)| [key(account, id).key, vec![0]].concat()))?;
     while let Some((rest, value)) = within(&*cursor, &[KEY]).filter(|_| found.len() < max) {
         found.push((accounts::account(WHAT, rest.get(..8).unwrap_or(rest))?, format::decode(value)?));

@@ -115,7 +115,9 @@ mod tests {
 
     #[test]
     fn newer_versions_come_first_and_every_key_is_read_back() {
-        let (bucket, old, new) = (BucketId(7), VersionId(5), VersionId(1 << 90));
+        let bucket = BucketId(7);
+        let old = VersionId(5);
+        let new = VersionId(1 << 90);
         let rows = [
             (null(bucket, "a\0b").key, Kind::Null),
             (marker(bucket, "a\0b", new).key, Kind::Marker(new)),

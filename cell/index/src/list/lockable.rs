@@ -50,7 +50,8 @@ pub fn walk_buckets<R: Reader>(
     mut see: impl FnMut(BucketId, &str, VersionId, Option<&Object>) -> Result<(), StoreError>,
 ) -> Result<Option<Place>, StoreError> {
     let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
-    let (mut buckets, mut versions) = (view.list_buckets(account, &query)?.buckets, 0);
+    let mut buckets = view.list_buckets(account, &query)?.buckets;
+    let mut versions = 0;
     buckets.retain(|(name, bucket)| selects(bucket) && after.is_none_or(|after| *name >= after.bucket));
     for (name, bucket) in buckets {
         let from = match after.filter(|after| after.bucket == name) {

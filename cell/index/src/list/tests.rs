@@ -71,7 +71,8 @@ fn naive(listed: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>, after
 
 /// All pages from `after` on, each of at most `max_keys`.
 fn paged(store: &MemoryStore, query: ListQuery<'_>) -> Vec<String> {
-    let (mut shown, mut after) = (Vec::new(), query.after.map(str::to_owned));
+    let mut shown = Vec::new();
+    let mut after = query.after.map(str::to_owned);
     loop {
         let page = list_objects(store, BUCKET, &ListQuery { after: after.as_deref(), ..query }).expect("memory");
         let mut entries: Vec<_> =
@@ -120,7 +121,9 @@ proptest! {
         for (key, n) in &listed {
             store.write(vec![put(keys::uploads::row(BUCKET, key, UploadId::mint(Timestamp(9), *n)), &record)]);
         }
-        let (mut uploads, mut prefixes, mut marker) = (Vec::new(), Vec::new(), None::<UploadMarker>);
+        let mut uploads = Vec::new();
+        let mut prefixes = Vec::new();
+        let mut marker = None::<UploadMarker>;
         loop {
             let query = UploadsQuery {
                 prefix: &prefix,

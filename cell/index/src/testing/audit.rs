@@ -67,7 +67,8 @@ pub fn references(store: &dyn Reader) {
         let bytes = bodies.iter().map(size).sum::<usize>() as u64;
         assert_eq!(counted, Usage { bytes, objects: bodies.len() as u64 }, "the count of inline bodies");
     }
-    let (mut owned, mut released) = (BTreeSet::new(), BTreeSet::new());
+    let mut owned = BTreeSet::new();
+    let mut released = BTreeSet::new();
     for (key, state) in rows::<BlobState>(store, keys::blobs::FAMILY, &[]) {
         match state {
             BlobState::Named { .. } => owned.insert(key),
@@ -83,7 +84,9 @@ pub fn references(store: &dyn Reader) {
 fn old_versions(store: &MemoryStore) -> Vec<(BucketId, u64)> {
     let mut cursor = store.cursor(keys::versions::FAMILY);
     cursor.seek(&[]).expect("memory");
-    let (mut found, mut before, mut null) = (Vec::new(), None, None);
+    let mut found = Vec::new();
+    let mut before = None;
+    let mut null = None;
     while let Some((bytes, value)) = cursor.entry() {
         let (key, kind) = keys::versions::parse(bytes).expect("a key of the family");
         let bucket = bucket_of(bytes);
@@ -148,8 +151,8 @@ fn compare_shares(store: &dyn Reader, cell: &CellState, of_rows: &[Layout]) -> (
     let logs = rows::<UndoLog>(store, keys::replays::FAMILY, &keys::undo::LOGS).into_iter();
     let logged = logs.map(|(key, _)| keys::undo::account(&key).expect("its own key"));
     for account in logged.chain([account(1), account(2)]).collect::<BTreeSet<_>>() {
-        let (times, mut size) =
-            (rows::<()>(store, keys::replays::FAMILY, &keys::undo::times(account)), UndoSize::default());
+        let times = rows::<()>(store, keys::replays::FAMILY, &keys::undo::times(account));
+        let mut size = UndoSize::default();
         for (rest, ()) in times {
             let (_, kind, row) = keys::undo::of_time(account, &rest).expect("its own key");
             let Before(before) = row.get(store).expect("memory").expect("each time has its record");
@@ -169,7 +172,9 @@ fn compare_shares(store: &dyn Reader, cell: &CellState, of_rows: &[Layout]) -> (
         assert_eq!(keys::undo::log(account).get(store).expect("memory").unwrap_or_default().size, size);
         whole = UndoSize { bytes: whole.bytes + size.bytes, records: whole.records + size.records };
     }
-    let (mut inline, mut blobs, mut shared) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut inline = BTreeSet::new();
+    let mut blobs = BTreeSet::new();
+    let mut shared = 0;
     for ((blob, is_inline), counted) in references {
         let shares = keys::undo::shares(blob).get(store).expect("memory");
         assert_eq!(

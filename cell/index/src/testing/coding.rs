@@ -20,13 +20,16 @@ pub(super) fn compare(store: &dyn Reader) {
     for (_, Segment { blob, .. }) in entries(Queue::Dropped) {
         assert!(coded.get(&blob).is_none_or(|row| row.phase == Phase::ShardsOnly), "{blob:?} needs its copies");
     }
-    let (mut counted, mut waiting, mut with_both) = (CodingUsage::default(), Vec::new(), Vec::new());
+    let mut counted = CodingUsage::default();
+    let mut waiting = Vec::new();
+    let mut with_both = Vec::new();
     for (_, Segment { blob, len, .. }) in rows::<Segment>(store, keys::garbage::FAMILY, &[]) {
         counted.garbage_raw_bytes += coding::raw_bytes(len, coded.remove(&blob));
     }
     for (blob, state) in by_blob::<BlobState>(store, keys::blobs::FAMILY, &[]) {
         let BlobState::Named { len, chunk_bytes, .. } = state else { continue };
-        let (segment, row) = (Segment { blob, len, chunk_bytes }, coded.remove(&blob));
+        let segment = Segment { blob, len, chunk_bytes };
+        let row = coded.remove(&blob);
         assert!(row.is_none_or(|row| (row.len, row.chunk_bytes) == (len, chunk_bytes)), "the lengths of {blob:?}");
         let usage = match (due.remove(&blob), row) {
             (None, None) => &mut counted.small,

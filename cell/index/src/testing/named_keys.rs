@@ -27,7 +27,9 @@ pub fn key(n: u8) -> NamedKey {
 impl World {
     /// Stores a key, with the alias `alias/ID`.
     pub fn named_key(&mut self, owner: u64, key: NamedKey) {
-        let (id, name, account) = (key.id, format!("alias/{}", key.id), account(owner));
+        let id = key.id;
+        let name = format!("alias/{}", key.id);
+        let account = account(owner);
         let alias = Some(Alias { name: name.clone(), key: id, created: self.time, updated: self.time });
         let changes = vec![IdentityChange::NamedKey { id, key: Some(key) }, IdentityChange::Alias { name, alias }];
         let revision = self.view().identities_revision(account).expect("memory does not fail");

@@ -16,7 +16,9 @@ pub fn rules() -> Replication {
         names_owner: false,
     };
     let filter = Filter { prefix: Some("a".into()), ..Filter::default() };
-    let (markers, named_keys, disables) = (Some(true), Some(false), (false, true));
+    let markers = Some(true);
+    let named_keys = Some(false);
+    let disables = (false, true);
     let rule = Rule {
         id: "r".into(),
         priority: Some(1),

@@ -75,7 +75,8 @@ pub fn duplicates(view: &dyn Reader, account: AccountId) -> BTreeMap<BlobId, BTr
 
 /// Panics unless the rows of [`keys::sharing`] agree with the versions and parts.
 pub(super) fn compare(view: &dyn Reader, holders: &[Holder]) {
-    let (shared, mut owners) = (shared_blobs(view), BTreeMap::new());
+    let shared = shared_blobs(view);
+    let mut owners = BTreeMap::new();
     let mut counted = BTreeMap::<BlobId, BTreeMap<BucketId, u64>>::new();
     for Holder { bucket, len, layout, manifest } in holders {
         if let (Layout::Segments(segments), Some(manifest)) = (layout, manifest.as_deref()) {
@@ -121,7 +122,8 @@ fn compare_savings(
     prefix: [u8; 1],
     id: fn(AccountId, BucketId) -> u64,
 ) -> i64 {
-    let (mut counted, mut seen) = (BTreeMap::new(), BTreeSet::new());
+    let mut counted = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     for &(account, holder) in holders {
         let id = id(account, holder.bucket);
         let savings = counted.entry(id.to_be_bytes().to_vec()).or_insert(Savings { account, bytes: 0, manifests: 0 });

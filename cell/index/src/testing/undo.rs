@@ -79,7 +79,8 @@ pub fn last(world: &World) -> Option<Rewind> {
 
 pub fn begin(world: &mut World, target: Target) -> Outcome {
     let id = last(world).map_or(0, |last| last.id + 1);
-    let (day_ms, managed_key) = (86_400_000, Some(super::named_keys::key(1).id));
+    let day_ms = 86_400_000;
+    let managed_key = Some(super::named_keys::key(1).id);
     world.run(Command::Rewind(RewindCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
 }
 

@@ -25,12 +25,15 @@ pub fn due(
     let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.above(limit));
     let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
-    let (mut logs, mut commands, mut largest) = (view.cursor(keys::replays::FAMILY), Vec::new(), None);
+    let mut logs = view.cursor(keys::replays::FAMILY);
+    let mut commands = Vec::new();
+    let mut largest = None;
     logs.seek(&keys::undo::LOGS)?;
     while let Some((rest, value)) =
         within(&*logs, &keys::undo::LOGS).filter(|_| commands.len() < FORGETTING_ACCOUNTS_MAX)
     {
-        let (account, log): (_, UndoLog) = (keys::undo::account(rest)?, format::decode(value)?);
+        let account = keys::undo::account(rest)?;
+        let log: UndoLog = format::decode(value)?;
         logs.advance()?;
         if keys::undo::rewinding(account).get(view)?.is_some() {
             continue;
@@ -108,8 +111,10 @@ fn cutoff(
     repeats: u64,
 ) -> Result<Option<Timestamp>, StoreError> {
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
-    let (mut cursor, times) = (at_oldest(view, account, &log)?, keys::undo::times(account));
-    let (mut freed, mut last) = (UndoSize::default(), None);
+    let mut cursor = at_oldest(view, account, &log)?;
+    let times = keys::undo::times(account);
+    let mut freed = UndoSize::default();
+    let mut last = None;
     let mut dropped = BTreeMap::<_, u64>::new();
     while let Some((rest, _)) = within(&*cursor, &times)
         && wanted.above(freed) != UndoSize::default()
@@ -130,7 +135,8 @@ fn cutoff(
                     .map_or(0, |shares| shares.bytes);
             }
         }
-        (freed.records, last) = (freed.records + 1, Some(time));
+        freed.records = freed.records + 1;
+        last = Some(time);
         cursor.advance()?;
     }
     Ok(last)

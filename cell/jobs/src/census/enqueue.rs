@@ -51,7 +51,9 @@ impl Enqueuer {
 
     /// Queues only the copies and shards of chunks without margin. Returns how many others are still missing.
     pub async fn urgent(&self, missing: &[ChunkId]) -> u64 {
-        let (margins, local, mut unqueued) = (self.margins(missing).await, self.chunks.local(), 0);
+        let margins = self.margins(missing).await;
+        let local = self.chunks.local();
+        let mut unqueued = 0;
         for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local.has(*id)) {
             // Unreadable chunks are left for later, because they would only fill the queue.
             if margins.get(position) == Some(&Margin::ZERO) && local.has_disk_for(id) {

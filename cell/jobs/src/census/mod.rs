@@ -95,7 +95,8 @@ impl Job for Census {
         self.running = None;
         self.cx.figures.census_ended(self.cx.env.clock.wall(), running.topology);
         let mut redundancy = self.cx.figures.redundancy.lock();
-        (redundancy.queued, redundancy.unqueued) = (Some(running.losses), None);
+        redundancy.queued = Some(running.losses);
+        redundancy.unqueued = None;
         redundancy.blocked = redundancy.blocked_so_far;
         let interval = self.enqueuer.finish(self.interval);
         self.due = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
@@ -164,7 +165,8 @@ impl Census {
         let mut uncounted: Vec<_> = held.chunks.iter().copied().filter(is_uncounted).collect();
         // Read after the page, so that this view has every reference that its chunks had by then.
         let view = self.cx.index.read(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
-        let (grace, store) = (self.cx.grace, self.cx.chunks.clone());
+        let grace = self.cx.grace;
+        let store = self.cx.chunks.clone();
         let is_placed_here = move |chunk| store.is_placed_here(chunk);
         let mut part =
             blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, after, &held, is_placed_here)).await?;

@@ -42,11 +42,13 @@ fn coded_index(named: impl IntoIterator<Item = (u64, (u32, Option<Phase>))>) -> 
     let mut rows = vec![put(cell.family, cell.key, format::encode(&state))];
     for (number, (chunks, phase)) in named {
         let row = keys::blobs::row(blob(number));
-        let (bucket, len) = (BucketId(1), u64::from(chunks) * 10);
+        let bucket = BucketId(1);
+        let len = u64::from(chunks) * 10;
         let state = BlobState::Named { bucket, key: "k".into(), len, chunk_bytes: 10 };
         rows.push(put(row.family, row.key, format::encode(&state)));
         if let Some(phase) = phase {
-            let (row, usage) = (keys::coding::blob(blob(number)), keys::coding::usage());
+            let row = keys::coding::blob(blob(number));
+            let usage = keys::coding::usage();
             let coded = CodedBlob { scheme: SCHEME, len, chunk_bytes: 10, phase, since: Timestamp(0) };
             rows.push(put(row.family, row.key, format::encode(&coded)));
             rows.push(put(usage.family, usage.key, format::encode(&CodingUsage::default())));
@@ -58,7 +60,8 @@ fn coded_index(named: impl IntoIterator<Item = (u64, (u32, Option<Phase>))>) -> 
 
 /// Takes all parts, with pages of `page` chunks, and joins their results. Chunks with index 1 are placed on other nodes.
 fn walk(bytes: &Bytes<MemoryStore>, here: &BTreeSet<ChunkId>, page: usize) -> Part {
-    let (mut all, mut after) = (Part::default(), None);
+    let mut all = Part::default();
+    let mut after = None;
     for _ in 0..10_000 {
         let behind = here.iter().filter(|chunk| after.is_none_or(|after| **chunk > after));
         let chunks: Vec<_> = behind.copied().take(page).collect();
@@ -88,7 +91,9 @@ proptest! {
         let phases = [None, Some(Phase::Coded), Some(Phase::ShardsOnly)];
         let chunks = (0..6).flat_map(|number| (0..3).map(move |index| chunk(number, index)));
         let all: BTreeSet<_> = chunks.flat_map(|chunk| chunk.shards(SCHEME).chain([chunk])).collect();
-        let (mut here, mut free, mut missing) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut here = BTreeSet::new();
+        let mut free = Vec::new();
+        let mut missing = Vec::new();
         for (id, is_here) in all.into_iter().zip(is_here) {
             let phase = named.get(&BlobId::from(id.blob).number).map(|position| phases[*position]);
             match (phase, id.as_shard()) {

@@ -93,7 +93,8 @@ impl Job for Coder {
 
 impl Coder {
     pub fn new(cx: Context, node: NodeId, budget: RawBudget, throughput: u64) -> Self {
-        let (throttle, failures) = (Mutex::new(Throttle::new(cx.env.clock.now())), Failures::default());
+        let throttle = Mutex::new(Throttle::new(cx.env.clock.now()));
+        let failures = Failures::default();
         Self {
             cx,
             node,
@@ -128,7 +129,8 @@ impl Coder {
             (!is_shared && !self.cx.index.replica().is_leader(), "only the leader codes while raw space is short"),
         ];
         if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            (self.doing, self.waiting.next) = (reason, None);
+            self.doing = reason;
+            self.waiting.next = None;
             return Ok(Vec::new());
         }
         let entries = self.waiting.page(&self.cx).await?;
@@ -146,7 +148,9 @@ impl Coder {
     /// Codes blobs and records those that succeed. Returns the first error of the others.
     async fn code(&mut self, blobs: &[Segment]) -> Result<(), CodingError> {
         let mut stopped = self.store_shards(blobs).await;
-        let (mut complete, mut bytes, mut outcome) = (Vec::new(), 0, Ok(()));
+        let mut complete = Vec::new();
+        let mut bytes = 0;
+        let mut outcome = Ok(());
         for &segment in blobs {
             self.failures.forget(segment.blob);
             match stopped.remove(&segment.blob) {
@@ -196,7 +200,8 @@ impl Coder {
         let concurrency = (writable_disks(&self.cx.chunks) + 1).min(fit_in_memory).max(1);
         let stopped = Mutex::new(BTreeMap::new());
         let attempt = |chunk: ChunkId| {
-            let (stopped, blob) = (&stopped, BlobId::from(chunk.blob));
+            let stopped = &stopped;
+            let blob = BlobId::from(chunk.blob);
             async move {
                 let is_stopped = stopped.lock().contains_key(&blob);
                 if !is_stopped && let Err(stop) = self.code_chunk(chunk).await {

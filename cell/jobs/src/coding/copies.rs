@@ -42,7 +42,8 @@ impl Job for Copies {
             has_more |= self.drop_copies(&topology).await?;
             has_more |= self.dequeue().await?;
         } else {
-            (self.coded.next, self.incomplete) = (None, 0);
+            self.coded.next = None;
+            self.incomplete = 0;
         }
         Ok(if has_more { Duration::ZERO } else { INTERVAL })
     }
@@ -103,7 +104,8 @@ impl Copies {
         }
         let entries = self.coded.page(&self.cx).await?;
         let bytes = Bytes::new(self.cx.index.local(), self.cx.grace)?;
-        let (mut blobs, mut chunks) = (Vec::new(), 0);
+        let mut blobs = Vec::new();
+        let mut chunks = 0;
         for &(since, segment) in &entries {
             if !bytes.is_past_grace(since, Duration::ZERO) {
                 return Ok(blobs);

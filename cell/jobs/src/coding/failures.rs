@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn failures_to_store_stop_new_blobs_and_unreadable_blobs_do_not() {
-        let (mut failures, retry_at) = (Failures::default(), Clock::system().now());
+        let mut failures = Failures::default();
+        let retry_at = Clock::system().now();
         for number in 0..FAILURES_MAX * 2 + UNSTORED_BLOBS_MAX {
             let is_unstored = number >= FAILURES_MAX * 2;
             assert!(!is_unstored || !failures.is_stalled());

@@ -31,7 +31,9 @@ pub fn batch(
     mut usage: RawUsage,
     is_wanted: impl Fn(BlobId) -> bool,
 ) -> Batch {
-    let (mut batch, mut bytes, is_short) = (Batch::default(), 0, budget.is_short(usage));
+    let mut batch = Batch::default();
+    let mut bytes = 0;
+    let is_short = budget.is_short(usage);
     for &(due, segment) in entries {
         if due > now && !is_short {
             return batch;
@@ -108,8 +110,10 @@ mod tests {
 
     #[test]
     fn one_pass_of_each_node_covers_a_long_queue_exactly_once() {
-        let (all, nodes) = (queue(PAGE_ENTRIES * 3), Vec::from_iter((1..=18).map(NodeId)));
-        let (budget, mut coded) = (RawBudget::new(Scheme::FivePlusFour, 1 << 40), Vec::new());
+        let all = queue(PAGE_ENTRIES * 3);
+        let nodes = Vec::from_iter((1..=18).map(NodeId));
+        let budget = RawBudget::new(Scheme::FivePlusFour, 1 << 40);
+        let mut coded = Vec::new();
         for nodes in [&nodes[..3], &nodes[..]] {
             for &node in nodes {
                 let mut next = Some((Timestamp(0), BlobId::from(0)));

@@ -114,7 +114,8 @@ impl Garbage {
 
     /// Frees this node's chunks that are garbage in its own state of the index, which may lag behind.
     async fn free(&mut self) -> Result<(), IndexError> {
-        let (mut at, mut held) = (self.freed_to, None);
+        let mut at = self.freed_to;
+        let mut held = None;
         loop {
             let page = self.page(at, Duration::ZERO).await?;
             for (_, segment) in &page.ready {
@@ -138,7 +139,8 @@ impl Garbage {
 
     /// Deletes garbage rows that every running node has had the time to see.
     async fn forget(&mut self) -> Result<(), IndexError> {
-        let (mut at, mut held) = (self.forgotten_to, None);
+        let mut at = self.forgotten_to;
+        let mut held = None;
         loop {
             let page = self.page(at, GARBAGE_LINGER).await?;
             let rows: Vec<_> = page.ready.iter().map(|(released, segment)| (*released, segment.blob)).collect();
@@ -167,7 +169,8 @@ impl Garbage {
     }
 
     async fn page(&self, from: GarbageKey, more: Duration) -> Result<Page, IndexError> {
-        let (view, grace) = (self.cx.index.local(), self.cx.grace);
+        let view = self.cx.index.local();
+        let grace = self.cx.grace;
         Ok(blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, from, more)).await?)
     }
 

@@ -251,7 +251,8 @@ proptest! {
     #[test]
     fn bytes_that_were_freed_are_never_named_however_long_a_writer_stalls(steps in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new();
-        let (mut old_view, mut old_page) = (None, None);
+        let mut old_view = None;
+        let mut old_page = None;
         for step in steps {
             match step {
                 Step::Begin { node, chunks } => world.begin(node, chunks),

@@ -78,7 +78,8 @@ impl Job for Passes {
     fn progress(&self) -> Progress {
         let Some(pass) = &self.pass else { return Progress::default() };
         let rules = || pass.bucket.iter().flat_map(|bucket| &bucket.rules);
-        let (examined, expired) = (rules().map(|rule| rule.examined).sum(), rules().map(|rule| rule.expired).sum());
+        let examined = rules().map(|rule| rule.examined).sum();
+        let expired = rules().map(|rule| rule.expired).sum();
         let left = pass.buckets.len() as u64;
         let counts = vec![("examined", examined), ("expired", expired), ("buckets left", left)];
         Progress { doing: "applying lifecycle rules".to_owned(), counts }
@@ -92,10 +93,13 @@ impl Passes {
 
     /// Begins or continues a pass, if one is due and left to this node.
     async fn begin(&self) -> Result<Option<Pass>, IndexError> {
-        let (view, day, clock) = (self.cx.index.local(), self.days.day(), &self.cx.env.clock);
+        let view = self.cx.index.local();
+        let day = self.days.day();
+        let clock = &self.cx.env.clock;
         // The index's own time stands still while nothing is written.
         let now = if clock.is_doubted() { view.time()? } else { clock.wall().max(view.time()?) };
-        let (last, status) = (view.lifecycle_pass()?, self.cx.index.replica().status());
+        let last = view.lifecycle_pass()?;
+        let status = self.cx.index.replica().status();
         let waits = self.cx.index.replica().is_leader() && status.members.len() > 1;
         if !status.ready
             || !self.cx.index.gate().is_confirmed()
@@ -184,7 +188,8 @@ impl Passes {
         day: Day,
         read: impl FnOnce(&IndexView, &Rules<'_>) -> Result<Page<P>, StoreError> + Send + 'static,
     ) -> Result<Option<P>, IndexError> {
-        let (view, lifecycle) = (self.cx.index.local(), Arc::clone(&bucket.lifecycle));
+        let view = self.cx.index.local();
+        let lifecycle = Arc::clone(&bucket.lifecycle);
         let work = move || read(&view, &Rules { lifecycle: &lifecycle, now: view.time()?, day });
         let page = blocking(&self.cx.env.tasks, work).await?;
         let rules = &mut bucket.rules;

@@ -108,7 +108,9 @@ pub fn versions<R: Reader>(
 ) -> Result<Page<Position>, StoreError> {
     let from = after.map_or(From::Prefix(""), |after| From::AfterVersion(&after.key, after.version));
     let mut walk = Histories::new(reader, bucket, from)?;
-    let (mut page, mut last, mut rows) = (Page::new(rules), after.cloned(), 0);
+    let mut page = Page::new(rules);
+    let mut last = after.cloned();
+    let mut rows = 0;
     while let Some((key, is_newest, stored)) = walk.entry() {
         if rows == LIFECYCLE_ROWS_PER_PAGE || page.is_full() {
             page.next = last;
@@ -151,7 +153,8 @@ fn current(page: &mut Page<Position>, rules: &Rules<'_>, key: &str, value: &[u8]
     let expiry = rules.lifecycle.expiry(&subject, head.modified, rules.day);
     let version = format::version_of(value, &head)?.id;
     page.add(rules, expiry, || Expired::Current { key: key.to_owned(), version });
-    let (class, age) = (format::class_of(value)?, Age::Current { written: head.modified });
+    let class = format::class_of(value)?;
+    let age = Age::Current { written: head.modified };
     page.add_transition(rules, &Candidate { subject, version, class, age, record_bytes: value.len() }, expiry);
     Ok(version)
 }
@@ -176,7 +179,8 @@ fn noncurrent(
     let expiry = rules.lifecycle.noncurrent_expiry(&subject, newer_objects, newer.version.written(), rules.day);
     page.add(rules, expiry, || Expired::Noncurrent { key: key.to_owned(), version });
     if let (Some(object), Stored::Old(_, value)) = (&object, stored) {
-        let (class, record_bytes) = (object.headers.class(), value.len());
+        let class = object.headers.class();
+        let record_bytes = value.len();
         let age = Age::Noncurrent { replaced: newer.version.written(), newer: newer.noncurrent };
         page.add_transition(rules, &Candidate { subject, version, class, age, record_bytes }, expiry);
     }

@@ -21,8 +21,10 @@ fn a_follower_makes_the_pass_and_another_node_continues_it() {
         reported: Timestamp(reported),
         next: next.map(BucketId),
     };
-    let (yesterday, today) = (100 * DAY - HOUR, 100 * DAY);
-    let (early, late) = (today + 1, today + 2 * HOUR);
+    let yesterday = 100 * DAY - HOUR;
+    let today = 100 * DAY;
+    let early = today + 1;
+    let late = today + 2 * HOUR;
     for (last, now, waits, expected, why) in [
         (pass(yesterday, 1, yesterday, None), early, false, true, "a follower begins at once"),
         (pass(yesterday, 1, yesterday, None), early, true, false, "the leader waits"),
@@ -158,7 +160,8 @@ fn transition(world: &mut World, bucket: BucketId, day: u64) -> Vec<String> {
     let lifecycle = world.view().lifecycle(bucket).expect("memory").expect("it has rules");
     let now = Timestamp(Day::default().after(world.time, 0).0 + day * DAY);
     let rules = Rules { lifecycle: &lifecycle, now, day: Day::default() };
-    let (mut changed, mut after) = (Vec::new(), None);
+    let mut changed = Vec::new();
+    let mut after = None;
     loop {
         let page = plan::versions(&world.store, bucket, &rules, after.as_ref()).expect("memory");
         changed.extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.class.name())));

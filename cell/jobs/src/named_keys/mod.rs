@@ -87,7 +87,8 @@ impl KeepNamedKeys {
         let paused = restrictions::paused(self.index.local().reader(), account)?;
         let may_lack_locks = paused.iter().any(|item| item.kind == ItemKind::ObjectLocks);
 
-        let (mut to_rotate, mut to_destroy) = (Vec::new(), Vec::new());
+        let mut to_rotate = Vec::new();
+        let mut to_destroy = Vec::new();
         for (_, key) in keys {
             if is_paused(self.index.local().reader(), account, ItemKind::KeyDeletion, key.id.0)? {
                 continue;
@@ -121,7 +122,8 @@ impl KeepNamedKeys {
     }
 
     async fn destroy(&mut self, account: AccountId, keys: &[(NamedKeyId, Deletion)]) -> Result<(), Error> {
-        let (mut search, mut is_complete) = (Search::new(account, keys.iter().copied()), false);
+        let mut search = Search::new(account, keys.iter().copied());
+        let mut is_complete = false;
         while !is_complete {
             sleep(STEP_PAUSE).await;
             let view = self.view().await?;
@@ -175,7 +177,9 @@ impl Job for KeepNamedKeys {
 
     async fn step(&mut self) -> Result<Duration, Error> {
         if !self.index.replica().is_leader() {
-            (self.after, self.ended, self.left) = (None, None, Left::default());
+            self.after = None;
+            self.ended = None;
+            self.left = Left::default();
             return Ok(PASS_LOOK);
         }
         if self.after.is_none() {
@@ -186,7 +190,8 @@ impl Job for KeepNamedKeys {
             self.left = Left::default();
         }
         // This node's own view is good enough to find keys: each command is decided again from a linearizable one.
-        let (view, after) = (self.index.local(), self.after);
+        let view = self.index.local();
+        let after = self.after;
         let read = move || Ok((view.time()?, named_keys::following(view.reader(), after, KEYS_PER_STEP)?));
         let (now, keys) = blocking(&self.env.tasks, read).await?;
         // An account whose keys fail holds up no other. The next pass tries it again.

@@ -50,7 +50,8 @@ pub fn rotate<R: Reader>(
     day: Day,
     rng: &Rng,
 ) -> Result<Option<Command>, StoreError> {
-    let (account, now) = (account_key.account, view.time()?);
+    let account = account_key.account;
+    let now = view.time()?;
     let key = view.named_key(account, id)?.filter(|key| due(key, now, day) == Due::Rotation);
     let Some(mut key) = key else { return Ok(None) };
     account_key.add_version(rng, &mut key);

@@ -48,7 +48,8 @@ impl Scene {
 
     fn put(&mut self, name: &str, named_key: u8, retention: Option<Retention>) {
         let put = self.world.small(self.bucket, name, 1, 5);
-        let (body, marks) = (Some(vec![0; stored_bytes(5) as usize].into()), Marks { retention, ..Marks::default() });
+        let body = Some(vec![0; stored_bytes(5) as usize].into());
+        let marks = Marks { retention, ..Marks::default() };
         self.world.must(Command::PutObject(PutObject { body, marks, encryption: encryption(named_key), ..put }));
     }
 
@@ -109,11 +110,13 @@ fn nothing_is_due_before_its_time() {
 
 #[test]
 fn a_rotation_adds_one_version_and_keeps_the_earlier_ones() {
-    let (mut scene, rng) = (Scene::new(), Rng::from_seed(1));
+    let mut scene = Scene::new();
+    let rng = Rng::from_seed(1);
     scene.world.named_key(1, NamedKey { rotation: Some(Rotation { days: 90, since: Timestamp(0) }), ..key(1) });
     let open = OpenKey { account: account(1), id: ACCOUNT_KEY, secret: Secret::new([1; 32]) };
     let next = |scene: &Scene| rotate(&scene.world.view(), &open, key(1).id, Day::default(), &rng).expect("memory");
-    let (first, second) = (next(&scene).expect("due"), next(&scene).expect("due"));
+    let first = next(&scene).expect("due");
+    let second = next(&scene).expect("due");
     scene.world.must(first);
     assert_eq!(scene.world.refused(second), Refusal::IdentitiesChanged, "it would replace the new version");
     let rotated = scene.key().expect("the key is there");
@@ -152,7 +155,8 @@ fn a_version_that_is_locked_behind_the_search_keeps_its_key() {
     let by_upload = |scene: &mut Scene, retention| {
         let mut create = create_upload(scene.bucket, "c", upload(1));
         if let Command::CreateUpload { marks, encryption: chosen, .. } = &mut create {
-            (marks.retention, *chosen) = (retention, encryption(1));
+            marks.retention = retention;
+            *chosen = encryption(1);
         }
         let part = scene.world.part(scene.bucket, "c", upload(1), 1, 1, 5);
         for command in [create, part, Command::CompleteUpload(complete(scene.bucket, "c", upload(1), &[(1, 1)]))] {

@@ -37,7 +37,8 @@ impl RewritePacks {
     }
 
     async fn begin_account(&mut self) -> Result<Duration, OpError> {
-        let (view, after) = (self.cell.index.local(), self.account);
+        let view = self.cell.index.local();
+        let after = self.account;
         let begun = blocking(&self.cell.env.tasks, move || {
             let account = plan::next_account(view.reader(), after)?;
             account.map(|account| Survey::new(view.reader(), account, SURVEY_BYTES_MAX)).transpose()
@@ -51,7 +52,8 @@ impl RewritePacks {
     /// An unreadable pack does not hold up the others, and its error is returned at the end. The same applies to `rewrite`.
     async fn index(&mut self, account: AccountId, packs: Vec<(BlobId, Source)>) -> Result<(), OpError> {
         let rewriter = Rewriter::new(&self.cell, account).await?;
-        let (mut hints, mut outcome) = (BTreeMap::new(), Ok(()));
+        let mut hints = BTreeMap::new();
+        let mut outcome = Ok(());
         for (blob, source) in packs {
             match rewriter.table(source).await {
                 Ok(table) => hints.extend([(blob, pack::hints(&table))]),
@@ -69,8 +71,11 @@ impl RewritePacks {
 
     async fn rewrite(&mut self, account: AccountId, batch: Vec<Candidate>) -> Result<(), OpError> {
         let rewriter = Rewriter::new(&self.cell, account).await?;
-        let (mut replacements, mut holders, mut leases) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        let (mut dropped, mut outcome) = (0, Ok(()));
+        let mut replacements = BTreeMap::new();
+        let mut holders = BTreeMap::new();
+        let mut leases = Vec::new();
+        let mut dropped = 0;
+        let mut outcome = Ok(());
         for Candidate { source, used, holders: own, .. } in batch {
             match rewriter.copy(source, &used).await {
                 Ok(Some((replacement, lease))) => {
@@ -86,7 +91,8 @@ impl RewritePacks {
             }
         }
         while !holders.is_empty() {
-            let (replacements, holders) = (replacements.clone(), plan::take_holders(&mut holders));
+            let replacements = replacements.clone();
+            let holders = plan::take_holders(&mut holders);
             rewriter.commit(PackCommand::Relocate { replacements, holders }).await?;
             self.cell.env.clock.pause(PAUSE).await;
         }
@@ -103,11 +109,13 @@ impl Job for RewritePacks {
 
     async fn step(&mut self) -> Result<Duration, OpError> {
         if !self.cell.index.replica().is_leader() {
-            (self.account, self.survey) = (None, None);
+            self.account = None;
+            self.survey = None;
             return Ok(self.interval);
         }
         let Some(mut survey) = self.survey.take() else { return self.begin_account().await };
-        let (view, account) = (self.cell.index.local(), survey.account);
+        let view = self.cell.index.local();
+        let account = survey.account;
         let planned = blocking(&self.cell.env.tasks, move || {
             // Copies receive the relocations of the cell that serves the account.
             if residence::is_withheld(view.reader(), account)? {

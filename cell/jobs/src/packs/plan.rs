@@ -90,7 +90,9 @@ impl Survey {
         let Some((family, bucket, from)) = self.unread.pop() else {
             return if self.blobs.is_empty() { Ok(None) } else { self.take_batch(view).map(Some) };
         };
-        let (mut cursor, mut bytes, mut packs) = (view.cursor(family), 0, BTreeMap::new());
+        let mut cursor = view.cursor(family);
+        let mut bytes = 0;
+        let mut packs = BTreeMap::new();
         cursor.seek(&from)?;
         while let Some((row, value)) = cursor.entry().filter(|(row, _)| row.starts_with(&bucket.0.to_be_bytes())) {
             if bytes >= RECORD_BYTES {
@@ -118,7 +120,8 @@ impl Survey {
     }
 
     fn add(&mut self, source: Source, range: Range<u64>, (holder, record_bytes): (&Holder, usize)) {
-        let (blob, len) = (source.segment.blob, source.segment.len);
+        let blob = source.segment.blob;
+        let len = source.segment.len;
         // Most packs have one long run and need no entry. `take_batch` notices the missing holder.
         if blob < self.from
             || self.until.is_some_and(|until| blob >= until)
@@ -155,7 +158,9 @@ impl Survey {
 
     /// Skips blobs with references that the survey has not seen, such as those of parts. Rewriting them would free nothing.
     fn take_batch(&mut self, view: &dyn Reader) -> Result<Vec<Candidate>, StoreError> {
-        let (mut batch, mut bytes, mut ranges) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut ranges = 0;
         while batch.len() < BATCH_BLOBS
             && bytes < BATCH_USED_BYTES
             && ranges < BATCH_RANGES
@@ -166,7 +171,8 @@ impl Survey {
             if rows == candidate.holders.len() as u64
                 && matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Named { .. }))
             {
-                (bytes, ranges) = (bytes + candidate.used_bytes, ranges + candidate.used.as_slice().len());
+                bytes = bytes + candidate.used_bytes;
+                ranges = ranges + candidate.used.as_slice().len();
                 batch.push(*candidate);
             }
         }
@@ -176,7 +182,8 @@ impl Survey {
 
 /// Removes and returns the versions for one command.
 pub fn take_holders(holders: &mut BTreeMap<Holder, usize>) -> Vec<Holder> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     while taken.len() < HOLDERS_PER_COMMAND
         && bytes < RECORD_BYTES
         && let Some((holder, record_bytes)) = holders.pop_first()

@@ -36,7 +36,8 @@ impl Tenant {
     }
 
     fn put(&mut self, key: &str, pack: Source, range: Range<u64>) {
-        let (blob, len) = (pack.segment.blob, (range.end - range.start) * MIB);
+        let blob = pack.segment.blob;
+        let len = (range.end - range.start) * MIB;
         let Assembly { segments, manifest, .. } =
             [Run { source: Some(pack), offset: range.start * MIB, len }].into_iter().collect();
         let plain = put(self.bucket, key, 1, len, Layout::Segments(segments), None);
@@ -62,13 +63,16 @@ impl Tenant {
 
     /// Returns the candidates and the number of rounds.
     fn survey(&self, memory: usize) -> (Vec<Candidate>, usize) {
-        let (store, mut found, mut rounds) = (&self.world.store, Vec::new(), 0);
+        let store = &self.world.store;
+        let mut found = Vec::new();
+        let mut rounds = 0;
         let mut next = Some(Survey::new(store, account(1), memory).expect("memory"));
         while let Some(mut survey) = next {
             while let Some(batch) = survey.advance(store).expect("memory") {
                 found.extend(batch);
             }
-            (next, rounds) = (survey.next_round(store).expect("memory"), rounds + 1);
+            next = survey.next_round(store).expect("memory");
+            rounds = rounds + 1;
         }
         (found, rounds)
     }
@@ -101,7 +105,8 @@ fn only_blobs_that_are_less_than_half_used_are_rewritten() {
     tenant.put("a", whole, 0..16);
     tenant.put("b", whole, 0..16);
     assert_eq!(plan::next_account(&tenant.world.store, None).expect("memory"), None);
-    let (half, less) = (tenant.pack(16), tenant.pack(16));
+    let half = tenant.pack(16);
+    let less = tenant.pack(16);
     for (key, pack, range) in
         [("c", whole, 0..1), ("d", half, 0..4), ("e", half, 9..13), ("f", less, 0..6), ("g", less, 1..7)]
     {
@@ -170,7 +175,8 @@ fn a_relocation_is_not_a_change_for_rewinds_and_failovers() {
     tenant.world.must(Command::Feed(FeedCommand::Follow { account: account(1), follower: "f".into() }));
     let first = feed::next(&tenant.world.store, account(1)).expect("memory").expect("it is followed");
     tenant.world.must(delete(tenant.bucket, &["deleted"]));
-    let (records, (new, commands)) = (undo::size(&tenant.world, 1).records, tenant.plan());
+    let records = undo::size(&tenant.world, 1).records;
+    let (new, commands) = tenant.plan();
     tenant.run_twice(&commands);
     assert_eq!(undo::size(&tenant.world, 1).records, records);
     assert!(tenant.is_live(old) && !tenant.is_indexed(old));
@@ -185,7 +191,8 @@ fn a_relocation_is_not_a_change_for_rewinds_and_failovers() {
 proptest::proptest! {
     #[test]
     fn ranges_are_a_set_of_bytes(added in proptest::collection::vec((0..60u64, 1..9u64), 0..20)) {
-        let (mut ranges, mut bytes) = (Ranges::default(), BTreeSet::new());
+        let mut ranges = Ranges::default();
+        let mut bytes = BTreeSet::new();
         for (start, len) in added {
             let new = (start..start + len).filter(|byte| bytes.insert(*byte)).count() as u64;
             proptest::prop_assert_eq!(ranges.overlaps(&(start..start + len)), new < len);

@@ -38,10 +38,13 @@ impl KeepQueues {
     }
 
     async fn survey(&mut self, now: Timestamp) -> Result<(), IndexError> {
-        let (view, capacity, mut pass) = (self.cx.index.local(), self.capacity.clone(), self.pass.clone());
+        let view = self.cx.index.local();
+        let capacity = self.capacity.clone();
+        let mut pass = self.pass.clone();
         let page = move || Ok((pass.page(view.reader(), &capacity, now)?, pass));
         let (due, pass) = blocking(&self.cx.env.tasks, page).await?;
-        (self.pass, self.next_page) = (pass, self.cx.env.clock.now() + SURVEY_INTERVAL);
+        self.pass = pass;
+        self.next_page = self.cx.env.clock.now() + SURVEY_INTERVAL;
         due.into_iter().for_each(|queue| self.turns.push(queue));
         if let Some(survey) = self.pass.finish() {
             metrics::gauge!("bulkhead_cell_queue_messages").set(survey.usage.messages as f64);
@@ -59,7 +62,8 @@ impl Job for KeepQueues {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let (index, clock) = (self.cx.index.clone(), self.cx.env.clock.clone());
+        let index = self.cx.index.clone();
+        let clock = self.cx.env.clock.clone();
         let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
         if !cell.queues.is_used {
             return Ok(SURVEY_INTERVAL);

@@ -31,7 +31,8 @@ impl Pass {
         capacity: &Capacity,
         now: Timestamp,
     ) -> Result<Vec<(AccountId, QueueId)>, StoreError> {
-        let (mut due, mut rows) = (Vec::new(), 0);
+        let mut due = Vec::new();
+        let mut rows = 0;
         self.survey.usage.quota_bytes = read::cell_quota(capacity);
         while rows < SURVEY_ROWS {
             self.after = usage::next_account(view, self.after)?;

@@ -20,7 +20,8 @@ fn access() -> Duration {
 /// Sends requests at half of the rate that saturates the disks, until `work` ends. Three in four read one of
 /// `readable`, and the others write. Returns their latencies in ascending order.
 async fn under_load(cell: &SlowCell, readable: &[ChunkId], work: impl Future<Output = ()>) -> Vec<Duration> {
-    let (clock, rng) = (&cell.env.clock, &cell.env.rng);
+    let clock = &cell.env.clock;
+    let rng = &cell.env.rng;
     // A request makes 1.5 accesses on average, on the disks of three nodes.
     let mean_gap = access() / u32::try_from(DISKS).expect("few");
     let arrivals = stream::unfold(clock.now(), async |at| {
@@ -63,7 +64,8 @@ async fn repair(
     lost: &[ChunkId],
     ceiling: impl Fn(Class) -> u64 + Sync,
 ) -> Duration {
-    let (store, began) = (&cell.stores[0], cell.env.clock.now());
+    let store = &cell.stores[0];
+    let began = cell.env.clock.now();
     let missing =
         |&chunk| (MissingChunk { chunk, node: store.node() }, RepairRequest { chunk, account: account(), len: LEN });
     let missing: Vec<_> = lost.iter().map(missing).collect();
@@ -74,16 +76,19 @@ async fn repair(
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_disk_is_repaired_with_the_spare_time_of_the_others_while_tenants_keep_their_objective() {
-    let (cell, all) = (SlowCell::start(9_000).await, (0..9_000).map(id).collect::<Vec<_>>());
+    let cell = SlowCell::start(9_000).await;
+    let all = (0..9_000).map(id).collect::<Vec<_>>();
     let lost = lose_disk(&cell).await;
     let survivors = &cell.drives[0][..DISKS - 1];
     let busy = || survivors.iter().map(|drive| drive.usage().busy).sum::<Duration>();
-    let (before, span) = (busy(), Duration::from_secs(5));
+    let before = busy();
+    let span = Duration::from_secs(5);
     let alone = p99(&under_load(&cell, &all, sleep(span)).await);
     let spare = span * u32::try_from(survivors.len()).expect("few") - (busy() - before);
     let spare_rate = spare.div_duration_f64(access()) / span.as_secs_f64();
 
-    let (ceiling, mut took) = (bulkhead_service::settings::Live::default().number(&REPAIR_RATE, None), Duration::ZERO);
+    let ceiling = bulkhead_service::settings::Live::default().number(&REPAIR_RATE, None);
+    let mut took = Duration::ZERO;
     let work = async { took = repair(&cell, &Figures::default(), &lost, |_| ceiling / 256).await };
     let disturbed = p99(&under_load(&cell, &all, work).await);
     let rate = f64::from(u32::try_from(lost.len()).expect("few")) / took.as_secs_f64();
@@ -110,7 +115,8 @@ async fn a_hung_disk_delays_no_request_that_does_not_need_it() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_uses_both_sources_keeps_its_ceiling_and_predicts_its_end() {
-    let (cell, figures) = (SlowCell::start(1_200).await, Figures::default());
+    let cell = SlowCell::start(1_200).await;
+    let figures = Figures::default();
     let store = &cell.stores[0];
     let outlook = || figures.repair_outlook(store, cell.env.clock.now());
     let end_census = || {
@@ -140,7 +146,8 @@ async fn chunks_without_a_copy_leave_room_in_the_queue_and_are_not_forgotten() {
     let store = &cell.stores[0];
     (0..REPAIRS_CENSUS_MAX as u64).for_each(|number| store.lacks_here(id(number)));
     let request = |copy: MissingChunk| (copy, RepairRequest { chunk: copy.chunk, account: account(), len: LEN });
-    let (missing, before): (Vec<_>, _) = (store.repairs().list().into_iter().map(request).collect(), Losses::of(store));
+    let missing: Vec<_> = store.repairs().list().into_iter().map(request).collect();
+    let before = Losses::of(store);
     Round::new(store, &Figures::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
     assert!((1..REPAIRS_CENSUS_MAX).contains(&store.repairs().queued_here()));
     assert_ne!(Losses::of(store), before, "another census must find them again");
@@ -149,7 +156,8 @@ async fn chunks_without_a_copy_leave_room_in_the_queue_and_are_not_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn a_chunk_whose_only_copy_is_on_a_disk_that_is_out_is_reported_but_not_lost() {
     let cell = SlowCell::start(60).await;
-    let (store, chunk) = (&cell.stores[0], lose_disk(&cell).await[0]);
+    let store = &cell.stores[0];
+    let chunk = lose_disk(&cell).await[0];
     for other in &cell.stores[1..] {
         other.local().free(&[chunk]);
     }

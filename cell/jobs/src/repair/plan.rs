@@ -108,7 +108,8 @@ pub fn plan(missing: &[(MissingChunk, RepairRequest)], survey: &Survey, topology
         let chunk = first_sibling(copy.chunk);
         let position = *positions.entry((chunk, to.node)).or_insert(plan.tasks.len());
         if position == plan.tasks.len() {
-            let (wanted, spare) = (RepairRequest { chunk, ..*wanted }, survey.margin(chunk, topology).spare);
+            let wanted = RepairRequest { chunk, ..*wanted };
+            let spare = survey.margin(chunk, topology).spare;
             plan.tasks.push(Task { wanted, ids: Vec::new(), to: to.clone(), spare });
         }
         plan.tasks[position].ids.push(copy.chunk);

@@ -156,7 +156,8 @@ impl<'a> Round<'a> {
         let class = if task.spare > Some(0) || is_costly_retry { Class::Background } else { Class::Urgent };
         if !is_lost || is_costly_retry {
             // The ceiling applies to the bytes read, which for any number of shards is the length of their chunk.
-            let (now, pause) = (self.clock.now(), at_rate(wanted.len.into(), (self.ceiling)(class)));
+            let now = self.clock.now();
+            let pause = at_rate(wanted.len.into(), (self.ceiling)(class));
             let slot = self.throttle.lock().slot(now, pause);
             if slot > now {
                 sleep_until(slot).await;

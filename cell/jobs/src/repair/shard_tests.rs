@@ -45,7 +45,8 @@ fn request(chunk: ChunkId) -> RepairRequest {
 
 /// Starts a cell, and returns it with the figures and the enqueuer of its first node.
 async fn start() -> (SlowCell, Arc<Figures>, Enqueuer) {
-    let (cell, figures) = (SlowCell::start(REPLICATED + 1).await, Arc::<Figures>::default());
+    let cell = SlowCell::start(REPLICATED + 1).await;
+    let figures = Arc::<Figures>::default();
     let coded: Vec<_> = (0..REPLICATED).map(id).collect();
     for chunk in &coded {
         cell.stores[0].code(request(*chunk), SCHEME, Class::Urgent, cell.deadline()).await.expect("coded");
@@ -77,7 +78,8 @@ async fn round(cell: &SlowCell, node: usize, figures: &Figures) -> Tally {
 #[tokio::test(start_paused = true)]
 async fn shards_and_copies_are_repaired_in_the_order_of_their_margin() {
     let (cell, figures, mut enqueuer) = start().await;
-    let (store, clock) = (&cell.stores[0], &cell.env.clock);
+    let store = &cell.stores[0];
+    let clock = &cell.env.clock;
     let missing = [lose(&cell, 0, 0, 1), lose(&cell, 0, 1, 2), lose(&cell, 0, 2, 1), vec![id(REPLICATED)]].concat();
     lose(&cell, 1, 2, 3);
     store.local().free(&[id(REPLICATED)]);
@@ -119,7 +121,8 @@ async fn a_chunk_with_too_few_shards_is_reported_as_lost_until_it_is_restored() 
 #[tokio::test(start_paused = true)]
 async fn a_shard_without_a_disk_counts_as_missing_but_takes_no_room_in_the_queue() {
     let (cell, figures, mut enqueuer) = start().await;
-    let (store, local) = (&cell.stores[0], cell.stores[0].local());
+    let store = &cell.stores[0];
+    let local = cell.stores[0].local();
     let shard = lose(&cell, 0, 0, 1)[0];
     for disk in local.disks().iter().filter(|disk| !shard.shards(SCHEME).any(|sibling| disk.has(sibling))) {
         local.take_out(disk.path(), bulkhead_cell_chunks::Outage::Failed("removed".into())).expect("a known disk");
@@ -150,7 +153,8 @@ async fn a_shard_without_a_disk_counts_as_missing_but_takes_no_room_in_the_queue
 #[tokio::test(start_paused = true)]
 async fn a_chunk_that_needs_a_disk_that_is_out_is_unavailable_but_not_lost() {
     let (cell, figures, mut enqueuer) = start().await;
-    let (store, local) = (&cell.stores[0], cell.stores[0].local());
+    let store = &cell.stores[0];
+    let local = cell.stores[0].local();
     let disks = local.disks();
     let shard_on = |bay: usize| Some((id(0).shards(SCHEME).find(|shard| disks[bay].has(*shard))?, bay));
     let (shard, bay) = (1..disks.len()).find_map(shard_on).expect("a disk with a shard");

@@ -54,9 +54,11 @@ fn three_blobs(owner: AccountId) -> MemoryStore {
 
 #[test]
 fn shards_are_repaired_once_a_blob_is_coded_and_copies_until_they_are_dropped() {
-    let (account, scheme) = (AccountId::new(AccountId::FIRST).expect("in range"), Scheme::FivePlusFour);
+    let account = AccountId::new(AccountId::FIRST).expect("in range");
+    let scheme = Scheme::FivePlusFour;
     let copy = ChunkId { blob: blob(1).into(), index: 2 };
-    let (shard, beyond_end) = (copy.shard(scheme, 8), ChunkId { index: 3, ..copy }.shard(scheme, 0));
+    let shard = copy.shard(scheme, 8);
+    let beyond_end = ChunkId { index: 3, ..copy }.shard(scheme, 0);
     let wanted = |chunk| Need::Copy(RepairRequest { chunk, account, len: 5 });
     for (phase, expected) in [
         (None, [wanted(copy), Need::Later, Need::Later]),

@@ -101,7 +101,9 @@ impl KeepRootKeys {
     }
 
     async fn read_file(&mut self) -> Result<(), RootKeysError> {
-        let ((file, cell_key), known, tasks) = (self.source.clone(), self.listed.clone(), self.env.tasks.clone());
+        let (file, cell_key) = self.source.clone();
+        let known = self.listed.clone();
+        let tasks = self.env.tasks.clone();
         let changed = self.env.tasks.blocking(move || -> Result<_, RootKeysError> {
             let listed = Listed::read(&file, cell_key)?;
             Ok(if known.as_ref() == Some(&listed) { None } else { Some((RootKey::all(&listed, &tasks)?, listed)) })
@@ -116,7 +118,8 @@ impl KeepRootKeys {
 
     /// Drops the keys of deleted accounts from memory, some at each step.
     fn forget_deleted(&mut self) -> Result<(), StoreError> {
-        let (accounts, view) = (self.keyring.accounts_after(self.looked_for, KEYS_LOOKED_AT_MAX), self.index.local());
+        let accounts = self.keyring.accounts_after(self.looked_for, KEYS_LOOKED_AT_MAX);
+        let view = self.index.local();
         self.looked_for = accounts.last().copied().filter(|_| accounts.len() == KEYS_LOOKED_AT_MAX);
         for account in accounts {
             if view.account_key(account)?.is_none() {

@@ -95,7 +95,8 @@ impl Versions {
 
     /// Checks the root key if that is due. Returns the scan for the version that Vault uses now.
     async fn probe(&mut self, root: &RootKey, known: Option<Scan>) -> Result<Scan, RootKeysError> {
-        let (rng, now) = (&self.env.rng, self.env.clock.now());
+        let rng = &self.env.rng;
+        let now = self.env.clock.now();
         let known = match known {
             Some(scan) if self.next_probe.is_some_and(|due| now < due) => return Ok(scan),
             known => known,
@@ -119,7 +120,8 @@ impl Versions {
         let deadline = self.env.clock.now() + REWRAP_STEP;
         loop {
             let page = account_keys(self.index.local().reader(), scan.next, KEYS_LOOKED_AT_MAX)?;
-            let (mut is_last, mut wrapped) = (page.len() < KEYS_LOOKED_AT_MAX, Vec::new());
+            let mut is_last = page.len() < KEYS_LOOKED_AT_MAX;
+            let mut wrapped = Vec::new();
             for (account, stored) in page {
                 scan.next = account.value() + 1;
                 if !scan.is_outdated(root, &stored) {
@@ -139,12 +141,14 @@ impl Versions {
                 }
             }
             if !wrapped.is_empty() {
-                let (count, command) = (wrapped.len() as u64, Command::Key(KeyCommand::Rewrap(wrapped)));
+                let count = wrapped.len() as u64;
+                let command = Command::Key(KeyCommand::Rewrap(wrapped));
                 execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT).await?;
                 self.rewrapped += count;
             }
             if is_last {
-                (scan.next, scan.last) = (0, Some(std::mem::take(&mut scan.current)));
+                scan.next = 0;
+                scan.last = Some(std::mem::take(&mut scan.current));
             }
             if is_last || scan.is_complete() || self.env.clock.now() >= deadline {
                 return Ok(());

@@ -112,7 +112,8 @@ impl DiskScrub {
         }
         let saved = self.saved.clone().unwrap_or_default();
         self.count(|counts| counts.whole_since = saved.whole_since);
-        let (now, wall) = (env.clock.now(), env.clock.wall());
+        let now = env.clock.now();
+        let wall = env.clock.wall();
         let request = *self.shared.figures.scrub_request.lock();
         let is_requested = std::mem::replace(&mut self.request, request) != request;
         // A requested pass starts now, from the first extent, and is not spread over the period.

@@ -70,7 +70,8 @@ impl Saved {
     /// # Errors
     /// When it cannot be written. The old file may still be there.
     pub async fn save(&self, path: &Path, tasks: &Tasks) -> io::Result<()> {
-        let (text, path) = (self.encode(), path.to_owned());
+        let text = self.encode();
+        let path = path.to_owned();
         let saved = tasks.blocking(move || durable::replace_unsynced(&path, text.as_bytes()));
         saved.await.map_err(io::Error::other)?
     }
@@ -83,7 +84,8 @@ mod tests {
     #[tokio::test]
     async fn what_was_saved_is_read_and_anything_else_is_a_new_beginning() {
         let dir = tempfile::TempDir::new().expect("a temporary directory");
-        let (path, tasks) = (dir.path().join("scrub.json"), Tasks::default());
+        let path = dir.path().join("scrub.json");
+        let tasks = Tasks::default();
         assert_eq!(Saved::load(&path, &tasks).await, Saved::default());
         let done = ChunkId { blob: (7 << 64) | 9, index: 3 };
         let saved = Saved { whole_since: Some(Timestamp(5)), under_way: Some((Timestamp(6), ExtentId(4), done)) };

@@ -35,7 +35,8 @@ async fn run(scrub: &mut Scrub, seconds: u64) -> Counts {
 
 #[tokio::test(start_paused = true)]
 async fn a_hung_disk_delays_the_scrub_of_no_other_disk() {
-    let (cell, dir) = (SlowCell::start(300).await, tempfile::tempdir().expect("a directory"));
+    let cell = SlowCell::start(300).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let on_hung_disk = cell.stores[0].local().disks()[1].figures().chunks as u64;
     cell.drives[0][1].set_hung(true);
     let counts = scrub(&cell, dir.path(), 10, 6).await;
@@ -44,7 +45,8 @@ async fn a_hung_disk_delays_the_scrub_of_no_other_disk() {
 
 #[tokio::test(start_paused = true)]
 async fn scrub_reads_sequentially_and_resumes_after_a_restart() {
-    let (cell, dir) = (SlowCell::start(2_400).await, tempfile::tempdir().expect("a directory"));
+    let cell = SlowCell::start(2_400).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let busy = || cell.drives[0].iter().map(|drive| drive.usage().busy).sum::<Duration>();
     let before = busy();
     // Progress is saved after 60 of the 80 seconds of the pass.
@@ -58,7 +60,8 @@ async fn scrub_reads_sequentially_and_resumes_after_a_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn each_requested_scrub_reads_every_chunk_at_once() {
-    let (cell, dir) = (SlowCell::start(300).await, tempfile::tempdir().expect("a directory"));
+    let cell = SlowCell::start(300).await;
+    let dir = tempfile::tempdir().expect("a directory");
     let mut scrub = new_scrub(&cell, dir.path(), 1_000_000);
     let figures = Arc::clone(&scrub.shared.figures);
     assert!(run(&mut scrub, 30).await.read < 300);

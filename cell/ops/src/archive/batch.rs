@@ -52,7 +52,8 @@ pub async fn put(
         let mut body = Body::from_bytes(bytes);
         body.stated.checksum = Some(StatedChecksum::unstated(ChecksumAlgorithm::Crc64Nvme));
         let _held = stage(caller, Cost::of(Work::Store, &Declared { body: body.len, keys: None })).await?;
-        let (request, deadline) = (caller.nth_request(n), cell.commit_deadline());
+        let request = caller.nth_request(n);
+        let deadline = cell.commit_deadline();
         let caller = Caller { request, deadline, admitted: None, ..caller.clone() };
         let Writes { bucket, condition, encryption } = writes.clone();
         let request = put_object::Request { condition, encryption, ..put_object::Request::new(bucket, key, body) };
@@ -86,7 +87,8 @@ pub async fn get(
     let fetch = |found: Result<(String, Object), ArchiveError>| async move {
         let (key, object) = found?;
         let data_key = bucket.data_key(cell, caller, &key, &object).boxed().await?;
-        let (etag, all) = (etag::show(&object.etag), 0..object.len);
+        let etag = etag::show(&object.etag);
+        let all = 0..object.len;
         let slices = store::read(cell, caller, &bucket.view, Content::of(object, data_key), all).await?;
         let slices: Vec<Bytes> = slices.try_collect().await.map_err(|fault| fault.0)?;
         Ok::<_, ArchiveError>(Fetched { etag, bytes: slices.concat().into() })

@@ -73,7 +73,8 @@ pub async fn run(
     let sse_s3 = &Encryption::new(cell.account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
     let _held = stage(caller, Cost::units_of(COST_COMMIT + keys.len() as u64)).await?;
     let caller = &Caller { call: Some(Call::CopyObject), admitted: None, ..caller.clone() };
-    let (node, condition) = (cell.clone(), writes.condition.clone());
+    let node = cell.clone();
+    let condition = writes.condition.clone();
     let found = bucket.look_up(cell, caller, move |bucket, caller| Ok(find(&node, bucket, caller, &condition, keys)));
     let check =
         |found: Result<Item, ArchiveError>| async move { found?.with_same_key(cell, bucket, writes, sse_s3).await };
@@ -83,7 +84,8 @@ pub async fn run(
     if etags.len() < copies.len() || etags_digest(etags) != digest {
         return Ok(Response::Refused(copies.into_iter().map(|copy| Ok(etag::show(&copy?.etag))).collect()));
     }
-    let (condition, copies) = (writes.condition.clone(), copies.into_iter().flatten().collect());
+    let condition = writes.condition.clone();
+    let copies = copies.into_iter().flatten().collect();
     let command = Command::Share(ShareCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
     copied(cell.execute(caller, caller.request, command, cell.commit_deadline()).await?)
 }
@@ -102,7 +104,8 @@ fn find(
     condition: &Condition,
     keys: Vec<[String; 2]>,
 ) -> Results<Item> {
-    let (OwnBucket { view, name, record }, mut weight) = (bucket, 0u32);
+    let OwnBucket { view, name, record } = bucket;
+    let mut weight = 0u32;
     let find = |[from, to]: [String; 2]| {
         // The last record may exceed the bound, so that any object can be copied.
         if weight >= WRITE_WEIGHT_MAX {

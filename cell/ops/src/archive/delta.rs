@@ -93,7 +93,8 @@ impl Verifier {
 
     /// The next pieces, about one slice of them.
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, ArchiveError> {
-        let (mut expected, mut len) = (Vec::new(), 0);
+        let mut expected = Vec::new();
+        let mut len = 0;
         while len < READ_SLICE_BYTES as usize
             && let Some((piece, fingerprint)) = self.pieces.pop_front()
         {
@@ -104,11 +105,13 @@ impl Verifier {
             return Ok(None);
         }
         let bytes = self.read(len).await.map_err(|error| unreadable(&self.object, self.offset, error))?;
-        let (key, read) = (self.key.clone(), bytes.clone());
+        let key = self.key.clone();
+        let read = bytes.clone();
         let compare =
             move || Ok(expected.into_iter().find(|(at, stated)| key.fingerprint(&read[at.clone()]) != *stated));
         if let Some((at, _)) = off_thread(&self.cell, compare).await? {
-            let (object, offset) = (self.object, self.offset + at.start as u64);
+            let object = self.object;
+            let offset = self.offset + at.start as u64;
             return Err(ArchiveError::InvalidPiece { object, offset, why: "it has another fingerprint" });
         }
         self.offset += len as u64;

@@ -86,7 +86,8 @@ impl OwnBucket {
         caller: &Caller,
         work: impl FnOnce(&Self, &Caller) -> Result<T, OpError> + Send + 'static,
     ) -> Result<T, OpError> {
-        let (bucket, caller) = (self.clone(), caller.clone());
+        let bucket = self.clone();
+        let caller = caller.clone();
         off_thread(cell, move || work(&bucket, &caller)).await
     }
 }

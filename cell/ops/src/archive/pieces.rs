@@ -51,7 +51,8 @@ pub async fn list(
 ) -> Result<PieceList, OpError> {
     let (bucket, blobs) = open(cell, caller, &name.bucket).await?;
     let object = bucket.readable(caller, &name.key)?;
-    let (mut pieces, mut tables) = (Vec::new(), BTreeMap::new());
+    let mut pieces = Vec::new();
+    let mut tables = BTreeMap::new();
     for run in object.runs(offset..object.len) {
         if let Some(pack) = run.source.filter(|source| source.pieces > 0) {
             let is_full = tables.len() == TABLES_READ_MAX;
@@ -82,7 +83,8 @@ pub async fn filter(cell: &NodeContext, caller: &Caller, bucket: &str) -> Result
     caller.park();
     let memory = (FILTER_HINTS_MAX * size_of::<u64>()) as u64;
     let _share = cell.budgets.outgoing.of(caller.account).take_up_to(memory).await?;
-    let (mut hints, mut next) = (Vec::new(), Some(0));
+    let mut hints = Vec::new();
+    let mut next = Some(0);
     while let Some(from) = next {
         if hints.len() >= FILTER_HINTS_MAX {
             return Ok(PieceFilter { key, filter: Filter::default() });
@@ -96,8 +98,10 @@ pub async fn filter(cell: &NodeContext, caller: &Caller, bucket: &str) -> Result
 }
 
 fn page_of_hints(bucket: &OwnBucket, from: u64) -> Result<Vec<u64>, OpError> {
-    let (first, prefix) = (keys::sharing::hint(bucket.record.owner, from), keys::sharing::hints(bucket.record.owner));
-    let (mut cursor, mut page) = (bucket.view.reader().cursor(first.family), Vec::new());
+    let first = keys::sharing::hint(bucket.record.owner, from);
+    let prefix = keys::sharing::hints(bucket.record.owner);
+    let mut cursor = bucket.view.reader().cursor(first.family);
+    let mut page = Vec::new();
     cursor.seek(&first.key)?;
     while let Some((hint, _)) = keys::within(&*cursor, &prefix).filter(|_| page.len() < HINTS_PER_PAGE) {
         let hint = hint.try_into().map_err(|_| OpError::Internal("the key of a hint is malformed".into()))?;
@@ -126,7 +130,8 @@ pub async fn find(
             Err(OpError::AccessDenied(_) | OpError::Refused(_)) => continue,
             holder => holder?,
         };
-        let (table, mut offset) = (table(&blobs, pack).await?, 0);
+        let table = table(&blobs, pack).await?;
+        let mut offset = 0;
         for run in object.runs(0..object.len) {
             if run.source == Some(pack) {
                 for piece in in_run(&table, run, offset).filter(|piece| missing.remove(&piece.fingerprint)) {

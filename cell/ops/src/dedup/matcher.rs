@@ -65,12 +65,14 @@ impl<'b> Matcher<'b> {
 
     /// The packs whose tables should be read for this batch.
     fn suggest(&mut self, pieces: &[Piece]) -> Result<Vec<Source>, OpError> {
-        let (view, mut suggested) = (self.blobs.cell.index.local(), Vec::new());
+        let view = self.blobs.cell.index.local();
+        let mut suggested = Vec::new();
         let mut left: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
         while let Some(run) = self.previous.front_mut().filter(|_| left > 0) {
             suggested.extend(run.source.filter(|source| source.pieces > 0));
             let passed = run.len.min(left);
-            (run.len, left) = (run.len - passed, left - passed);
+            run.len = run.len - passed;
+            left = left - passed;
             if run.len == 0 {
                 self.previous.pop_front();
             }
@@ -90,7 +92,8 @@ impl<'b> Matcher<'b> {
 
 /// Assigns pieces to as few packs as possible, by repeatedly taking the pack that has the most of the remaining bytes. Pure.
 fn choose(tables: &VecDeque<Table>, pieces: &[Piece]) -> Vec<Found> {
-    let (mut found, mut used): (Vec<Found>, _) = (vec![None; pieces.len()], Vec::new());
+    let mut found: Vec<Found> = vec![None; pieces.len()];
+    let mut used = Vec::new();
     let offset = |table: &Table, piece: &Piece| table.offsets.get(&piece.fingerprint()).copied();
     while used.len() <= BATCH_PACKS_MAX {
         let gain = |table: &Table| -> usize {
@@ -116,7 +119,8 @@ fn stretches(pieces: &[Piece], found: &[Found]) -> Vec<(Source, Range<u64>, Rang
         let end = offset + piece.bytes.len() as u64;
         match all.last_mut() {
             Some((last, bytes, of)) if (*last, bytes.end, of.end) == (pack, offset, at) => {
-                (bytes.end, of.end) = (end, at + 1);
+                bytes.end = end;
+                of.end = at + 1;
             }
             Some(_) | None => all.push((pack, offset..end, at..at + 1)),
         }
@@ -134,7 +138,8 @@ async fn verify(blobs: &Blobs, pack: Source, bytes: Range<u64>, pieces: &[Piece]
 }
 
 fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
-    let (mut stored, mut slice) = (stored.iter(), &[][..]);
+    let mut stored = stored.iter();
+    let mut slice = &[][..];
     for mut piece in pieces.iter().map(|piece| &piece.bytes[..]) {
         while !piece.is_empty() {
             if slice.is_empty() {
@@ -145,7 +150,8 @@ fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
             if piece[..common] != slice[..common] {
                 return false;
             }
-            (piece, slice) = (&piece[common..], &slice[common..]);
+            piece = &piece[common..];
+            slice = &slice[common..];
         }
     }
     true

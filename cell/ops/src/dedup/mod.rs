@@ -69,7 +69,8 @@ pub(super) fn store(
     weight_max: u32,
 ) -> BoxFuture<'_, Result<Written, OpError>> {
     Box::pin(async move {
-        let (Blobs { cell, caller, .. }, Body { stream, len, stated }) = (blobs, body);
+        let Blobs { cell, caller, .. } = blobs;
+        let Body { stream, len, stated } = body;
         within_limit(len.unwrap_or(0))?;
         // Keeps as many chunks in flight as an ordinary upload. A flush has either one large chunk or several small ones.
         let flushes_max = if cell.cut.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
@@ -82,7 +83,8 @@ pub(super) fn store(
         let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
         let mut hashing = Hashing::new(&cell.md5_pool, algorithm, stated.sha256.is_some());
         let mut builder = Builder::new(blobs, previous, weight_max.saturating_sub(least_weight(len)));
-        let (mut batch, mut flushes) = (None, FuturesUnordered::new());
+        let mut batch = None;
+        let mut flushes = FuturesUnordered::new();
         loop {
             let receive = async {
                 let next = tokio::select! {
@@ -168,7 +170,8 @@ struct Builder<'b> {
 
 impl<'b> Builder<'b> {
     fn new(blobs: &'b Blobs, previous: Vec<Run>, weight_max: u32) -> Self {
-        let (matcher, packs) = (Matcher::new(blobs, previous), PackWriter::new(blobs));
+        let matcher = Matcher::new(blobs, previous);
+        let packs = PackWriter::new(blobs);
         let (rest, own, runs, sources) = Default::default();
         Self { blobs, matcher, packs, rest, own, runs, sources, weight_max }
     }
@@ -205,7 +208,8 @@ impl<'b> Builder<'b> {
     async fn cut(&mut self, bytes: Bytes, is_end: bool) -> Result<Vec<Piece>, OpError> {
         let Blobs { cell, caller, secret, .. } = self.blobs;
         let _held = caller.stage(Cost::of_read(bytes.len() as u64)).await?;
-        let (key, rest) = (fingerprint_key(secret), std::mem::take(&mut self.rest));
+        let key = fingerprint_key(secret);
+        let rest = std::mem::take(&mut self.rest);
         let cutting = cell.env.tasks.blocking(move || {
             let data = if rest.is_empty() { bytes } else { [&rest[..], &bytes].concat().into() };
             let piece = |piece| Piece {

@@ -45,7 +45,8 @@ pub async fn table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
     let invalid = || OpError::Internal(format!("the table of pack {:x} is damaged", u128::from(pack.segment.blob)));
     let start = pack.segment.len.checked_sub(u64::from(pack.pieces) * ENTRY_BYTES as u64).ok_or_else(invalid)?;
     let bytes = blobs.read(pack, start..pack.segment.len).await?.concat();
-    let (mut entries, mut offset) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut offset = 0;
     for &[fingerprint @ .., a, b, c, d] in bytes.as_chunks::<ENTRY_BYTES>().0 {
         let len = u32::from_be_bytes([a, b, c, d]);
         entries.push(Entry { fingerprint: Fingerprint(fingerprint), offset, len });
@@ -107,7 +108,8 @@ impl<'b> PackWriter<'b> {
             Some(pack) => pack,
             None => {
                 let lease = cell.index.lease_blob(cell.commit_deadline()).await?;
-                let (cipher, chunk_bytes) = (Box::new(BlobCipher::new(secret, lease.blob())), cell.cut.chunk_bytes);
+                let cipher = Box::new(BlobCipher::new(secret, lease.blob()));
+                let chunk_bytes = cell.cut.chunk_bytes;
                 let (table, chunk) = Default::default();
                 self.open.insert(OpenPack { lease, cipher, table, len: 0, chunk_bytes, index: 0, chunk })
             }
@@ -149,7 +151,8 @@ impl<'b> PackWriter<'b> {
         }
         self.full.push(pack.encrypt_chunk(true));
         let OpenPack { lease, len, chunk_bytes, .. } = pack;
-        let (blob, pieces) = (lease.blob(), u32::try_from(table.len()).expect("a pack is small"));
+        let blob = lease.blob();
+        let pieces = u32::try_from(table.len()).expect("a pack is small");
         let source = Source { segment: Segment { blob, len, chunk_bytes }, origin: blob, pieces };
         self.closed.push(NewPack { source, hints: hints(&table), lease });
     }
@@ -170,7 +173,8 @@ impl OpenPack {
     }
 
     fn encrypt_chunk(&mut self, is_last: bool) -> (ChunkId, Bytes) {
-        let (index, len) = (self.index, u32::try_from(self.chunk.len()).expect("at most a chunk"));
+        let index = self.index;
+        let len = u32::try_from(self.chunk.len()).expect("at most a chunk");
         let stored = self.cipher.encrypt(ChunkPlace { index, len, is_last }, &self.chunk);
         self.chunk.clear();
         self.index += 1;

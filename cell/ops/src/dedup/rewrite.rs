@@ -62,7 +62,8 @@ impl<'c> Rewriter<'c> {
         if !is_mostly_unused(old.segment.len, len) {
             return Ok(None);
         }
-        let (cell, clock) = (self.cell, self.cell.env.clock.clone());
+        let cell = self.cell;
+        let clock = self.cell.env.clock.clone();
         let runs = kept.as_slice().iter().map(|at| Run { source: Some(old), offset: at.start, len: at.end - at.start });
         let assembly: Assembly = runs.collect();
         let paced = self.read(assembly, len).await?.and_then(move |bytes| {
@@ -94,7 +95,9 @@ impl<'c> Rewriter<'c> {
     /// # Errors
     /// When the command is refused, or the last attempt fails.
     pub async fn commit(&self, command: PackCommand) -> Result<(), OpError> {
-        let (cell, caller, mut tries) = (self.cell, caller(self.cell, self.account), 1);
+        let cell = self.cell;
+        let caller = caller(self.cell, self.account);
+        let mut tries = 1;
         loop {
             match cell.execute(&caller, caller.request, Command::Pack(command.clone()), cell.commit_deadline()).await {
                 Err(error) if tries < COMMIT_TRIES && !matches!(error, OpError::Refused(_)) => tries += 1,
@@ -114,7 +117,9 @@ impl<'c> Rewriter<'c> {
 
 /// Extends the used ranges of a pack to whole pieces and their table entries. Entries store no offsets, so the result is a pack too. Also returns its table.
 fn with_whole_pieces(used: &Ranges, table: &[Entry]) -> (Ranges, Vec<Entry>) {
-    let (mut kept, mut entries, mut offset) = (used.clone(), Vec::new(), 0);
+    let mut kept = used.clone();
+    let mut entries = Vec::new();
+    let mut offset = 0;
     let table_start = table.last().map_or(0, |last| last.offset + u64::from(last.len));
     for (entry, at) in table.iter().zip((table_start..).step_by(ENTRY_BYTES)) {
         let piece = entry.offset..entry.offset + u64::from(entry.len);

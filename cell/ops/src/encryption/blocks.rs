@@ -67,7 +67,8 @@ impl BlobCipher {
     pub fn encrypt(&self, chunk: ChunkPlace, plain: &[u8]) -> Vec<u8> {
         let mut stored = Vec::with_capacity(stored_bytes(chunk.len) as usize);
         for (number, block) in (0..).zip(plain.chunks(BLOCK)) {
-            let (at, (nonce, aad)) = (stored.len(), self.of_block(chunk, number));
+            let at = stored.len();
+            let (nonce, aad) = self.of_block(chunk, number);
             stored.extend_from_slice(block);
             let tag = self.key.seal_in_place_separate_tag(nonce, aad, &mut stored[at..]).expect("far below 64 GiB");
             stored.extend_from_slice(tag.as_ref());
@@ -83,7 +84,8 @@ impl BlobCipher {
         if range.end > chunk.len || stored.len() != chunk.stored_range(range).len() {
             return Err(NotAuthentic);
         }
-        let (blocks, mut buffer) = (chunk.blocks_around(range), BytesMut::from(stored));
+        let blocks = chunk.blocks_around(range);
+        let mut buffer = BytesMut::from(stored);
         for (passed, number) in (blocks.start / BLOCK_BYTES..blocks.end.div_ceil(BLOCK_BYTES)).enumerate() {
             let (nonce, aad) = self.of_block(chunk, number);
             let end = ((passed + 1) * (BLOCK + TAG)).min(buffer.len());
@@ -140,7 +142,8 @@ fn whole_blocks(parts: Vec<Bytes>, len: usize) -> Vec<Bytes> {
     if parts.len() - 1 > len / (8 * STORED_BLOCK) {
         return vec![Bytes::from(parts.concat())];
     }
-    let (mut runs, mut block) = (Vec::new(), Vec::<u8>::new());
+    let mut runs = Vec::new();
+    let mut block = Vec::<u8>::new();
     for mut part in parts {
         if !block.is_empty() {
             let taken = part.len().min(STORED_BLOCK - block.len());
@@ -203,9 +206,11 @@ mod tests {
     #[test]
     fn parts_are_decrypted_in_place_wherever_they_are_cut() {
         let chunk = ChunkPlace::only(18 * BLOCK_BYTES + 9);
-        let (plain, range) = (content(chunk.len), BLOCK_BYTES + 3..chunk.len - 2);
+        let plain = content(chunk.len);
+        let range = BLOCK_BYTES + 3..chunk.len - 2;
         let stored = cipher(1).encrypt(chunk, &plain).split_off(STORED_BLOCK);
-        let (edge, len) = (2 * STORED_BLOCK, stored.len());
+        let edge = 2 * STORED_BLOCK;
+        let len = stored.len();
         for (first, second) in [(edge, 2 * edge), (edge - 1, edge + 1), (edge + 1, edge + 2), (edge + 5, len - 1)] {
             let parts = [0..first, first..second, second..len].map(|part| Bytes::copy_from_slice(&stored[part]));
             assert!(cipher(1).decrypt_parts(chunk, &range, parts[..2].to_vec()).is_err(), "a part is missing");
@@ -219,7 +224,8 @@ mod tests {
 
     #[test]
     fn equal_blocks_never_have_equal_ciphertext() {
-        let (plain, mut seen) = (vec![0; 3 * BLOCK], HashSet::new());
+        let plain = vec![0; 3 * BLOCK];
+        let mut seen = HashSet::new();
         for (blob, index) in [(1, 0), (1, 1), (1, 2), (2, 0)] {
             let stored = cipher(blob).encrypt(ChunkPlace { index, len: 3 * BLOCK_BYTES, is_last: false }, &plain);
             for block in stored.chunks(BLOCK + TAG) {
@@ -231,7 +237,8 @@ mod tests {
     #[test]
     fn a_block_decrypts_only_at_its_own_place() {
         let chunk = ChunkPlace { index: 1, len: 2 * BLOCK_BYTES, is_last: false };
-        let (stored, all) = (Bytes::from(cipher(1).encrypt(chunk, &content(chunk.len))), 0..chunk.len);
+        let stored = Bytes::from(cipher(1).encrypt(chunk, &content(chunk.len)));
+        let all = 0..chunk.len;
         assert!(cipher(1).decrypt(chunk, &all, stored.clone()).is_ok());
         assert_eq!(cipher(2).decrypt(chunk, &all, stored.clone()), Err(NotAuthentic), "of another object");
         assert_eq!(cipher(1).decrypt(ChunkPlace { index: 0, ..chunk }, &all, stored.clone()), Err(NotAuthentic));

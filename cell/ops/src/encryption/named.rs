@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_version_opens_only_in_its_own_place() {
-        let (rng, own) = (Rng::from_seed(1), account_key(1));
+        let rng = Rng::from_seed(1);
+        let own = account_key(1);
         let mut named = NamedKey { versions: Vec::new(), ..key(1) };
         let open = |key: &NamedKey, version| own.open_version(key, version).map(|secret| *secret.bytes());
         own.add_version(&rng, &mut named);

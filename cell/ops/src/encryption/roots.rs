@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn the_cells_key_follows_the_listed_ones() {
-        let (cell, other) = (RootKey::of_bytes([7; 32], None).name.0, RootKey::of_bytes([0xab; 32], None).name.0);
+        let cell = RootKey::of_bytes([7; 32], None).name.0;
+        let other = RootKey::of_bytes([0xab; 32], None).name.0;
         assert_eq!(names(&[]), Ok(vec![cell.clone()]));
         let list = "[[key]]\nvault = { address = 'http://127.0.0.1:8200', key = 'c1', version = 2, token_file = 't' }\n\
                     [[key]]\nfile = 'a.key'";

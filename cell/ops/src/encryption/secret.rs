@@ -47,7 +47,8 @@ impl Secret {
 
     /// Bytes that depend on this key, `purpose` and `input`, and reveal none of them. Each `purpose` is part of the stored format.
     pub fn derive_bytes<const N: usize>(&self, purpose: &'static str, input: &[u8]) -> [u8; N] {
-        let (info, mut bytes) = ([purpose.as_bytes(), &[0], input], [0; N]);
+        let info = [purpose.as_bytes(), &[0], input];
+        let mut bytes = [0; N];
         let derived = self.0.prepared.expand(&info, Length(N)).and_then(|derived| derived.fill(&mut bytes));
         derived.expect("far fewer bytes than HKDF can give");
         bytes
@@ -81,7 +82,9 @@ mod tests {
 
     #[test]
     fn a_wrapped_key_opens_only_with_its_wrapper_and_for_its_place() {
-        let (rng, wrapper, key) = (Rng::from_seed(1), Secret::new([1; 32]), Secret::new([2; 32]));
+        let rng = Rng::from_seed(1);
+        let wrapper = Secret::new([1; 32]);
+        let key = Secret::new([2; 32]);
         let wrapped = wrapper.wrap(&rng, &key, b"here");
         assert!(!wrapped.windows(4).any(|window| window == [2; 4]));
         assert_eq!(wrapper.unwrap(&wrapped, b"here").map(|key| *key.bytes()), Ok([2; 32]));

@@ -51,7 +51,8 @@ pub(super) fn corrupt(directory: &Path, bits: u64, seed: u64) -> io::Result<()> 
         }
         let (path, len) = &files[dice.random_range(0..files.len())];
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let (at, mut byte) = (dice.random_range(0..*len), [0]);
+        let at = dice.random_range(0..*len);
+        let mut byte = [0];
         file.read_exact_at(&mut byte, at)?;
         byte[0] ^= 1 << dice.random_range(0..8_u32);
         file.write_all_at(&byte, at)?;

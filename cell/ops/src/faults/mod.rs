@@ -180,7 +180,8 @@ impl FaultInjector {
 
     /// Completes when the faults are next ended after this call, or the mark expires.
     pub fn ended(&self) -> impl Future<Output = ()> + use<> {
-        let (injector, mut ends) = (self.clone(), self.0.ends.subscribe());
+        let injector = self.clone();
+        let mut ends = self.0.ends.subscribe();
         async move {
             while injector.purpose().is_some() {
                 if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, ends.changed()).await.is_ok() {

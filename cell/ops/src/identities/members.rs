@@ -278,7 +278,8 @@ fn check_name_of(kind: IdentityKind, name: &str) -> Result<(), OpError> {
 /// # Errors
 /// `Invalid`
 fn check_seconds(role: &Role) -> Result<(), OpError> {
-    let (min, max) = (ROLE_SESSION_SECONDS_MIN, SESSION_SECONDS_MAX);
+    let min = ROLE_SESSION_SECONDS_MIN;
+    let max = SESSION_SECONDS_MAX;
     if !(min..=max).contains(&role.session_seconds_max) {
         return Err(IdentityError::Invalid(format!("MaxSessionDuration must be from {min} to {max} seconds.")).into());
     }

@@ -117,7 +117,8 @@ pub async fn change<T>(
                 continue;
             }
             blocked::update(cell, caller, &mut edit)?;
-            let (account, changes) = (edit.account, edit.changes);
+            let account = edit.account;
+            let changes = edit.changes;
             if changes.is_empty() || is_repeated {
                 return Ok(done);
             }
@@ -252,7 +253,8 @@ pub fn check_tags(before: &Tags, tags: &Tags) -> Result<(), OpError> {
     };
     match tags.iter().filter(|tag| !before.contains(tag)).find(is_long) {
         Some((key, _)) => {
-            let (key_max, max) = (TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX);
+            let key_max = TAG_KEY_CHARACTERS_MAX;
+            let max = TAG_VALUE_CHARACTERS_MAX;
             let message = format!(
                 "The tag {key:?} is invalid. Tag keys must be 1 to {key_max} characters long, and values at most {max}."
             );

@@ -55,7 +55,8 @@ pub(super) fn fit<'d>(
 
 /// A JSON document without the white space between its parts.
 fn without_space(document: &str) -> String {
-    let (mut is_text, mut is_escaped) = (false, false);
+    let mut is_text = false;
+    let mut is_escaped = false;
     let is_part = |character: &char| {
         if *character == '"' && !is_escaped {
             is_text = !is_text;

@@ -122,7 +122,8 @@ fn check(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
         }
     }
     if let Some(client) = clients.iter().find(|client| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client.len())) {
-        let (found, max) = (client.len(), PROVIDER_TEXT_CHARACTERS_MAX);
+        let found = client.len();
+        let max = PROVIDER_TEXT_CHARACTERS_MAX;
         return Err(IdentityError::Invalid(format!("A client ID must be 1 to {max} bytes long, not {found}.")).into());
     }
     let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());

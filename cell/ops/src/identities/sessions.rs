@@ -112,7 +112,8 @@ fn take_if<T: Default + DeserializeOwned>(is_present: bool, bytes: &[u8]) -> Opt
 impl Session {
     /// A session with all of its holder's permissions and no attributes.
     fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: Holder) -> Self {
-        let (tags, purpose) = (SessionTags::default(), Purpose::General);
+        let tags = SessionTags::default();
+        let purpose = Purpose::General;
         Self {
             account,
             key,
@@ -256,7 +257,8 @@ impl Session {
 /// Fuzz target: a token, and what is in one, which only the cell's key can make.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    let (key, rng) = (CellKey::new([1; 32]), Rng::from_seed(1));
+    let key = CellKey::new([1; 32]);
+    let rng = Rng::from_seed(1);
     assert!(std::str::from_utf8(input).ok().and_then(|token| Session::open(token, &key)).is_none(), "a forged token");
     if let Some(session) = Session::open(&BASE64.encode(key.seal_bytes(&rng, input, BOUND)), &key) {
         assert_eq!(Session::open(&session.seal(&key, &rng), &key), Some(session));
@@ -398,7 +400,8 @@ impl Edit<'_> {
 fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
     check_document(policy, format)?;
     if policy.len() > SESSION_POLICY_BYTES_MAX {
-        let (found, max) = (policy.len(), SESSION_POLICY_BYTES_MAX);
+        let found = policy.len();
+        let max = SESSION_POLICY_BYTES_MAX;
         return Err(IdentityError::Invalid(format!("Policy is {found} bytes long, but the maximum is {max}.")).into());
     }
     Ok(())
@@ -411,10 +414,12 @@ mod tests {
 
     #[test]
     fn the_issue_time_and_the_tags_follow_the_fields_that_older_builds_read() {
-        let (cell, rng) = (CellKey::new([7; 32]), Rng::from_seed(1));
+        let cell = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let holder = Holder::Role { name: "r".into(), id: "i".into(), session: "s".into() };
-        let (key, expires) = (AccessKeyId::of_user(account, 5), Timestamp(43_200_002));
+        let key = AccessKeyId::of_user(account, 5);
+        let expires = Timestamp(43_200_002);
         let old = Session::new(account, key, expires, holder);
         let dated = Session { issued: Some(Timestamp(9)), ..old.clone() };
         let tags = SessionTags {
@@ -443,10 +448,12 @@ mod tests {
 
     #[test]
     fn only_a_token_of_the_cell_is_a_session() {
-        let (cell, rng) = (CellKey::new([7; 32]), Rng::from_seed(1));
+        let cell = CellKey::new([7; 32]);
+        let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let key = AccessKeyId::of_user(account, 5);
-        let (holder, expires) = (Holder::Key(key.clone()), Timestamp(9));
+        let holder = Holder::Key(key.clone());
+        let expires = Timestamp(9);
         let session = Session::new(account, key, expires, holder);
         let bytes = postcard::to_extend(&session, vec![FORMAT]).expect("plain data");
         let token = |cell: &CellKey, bytes: &[u8], bound: &[u8]| BASE64.encode(cell.seal_bytes(&rng, bytes, bound));

@@ -33,7 +33,8 @@ impl Changes {
         let mut files = self.journal.files()?;
         let oldest = files.first().map(|file| file.begun);
         files.retain(|file| wanted.to.is_none_or(|to| file.begun < to));
-        let (mut found, mut searched) = (FoundChanges::default(), 0);
+        let mut found = FoundChanges::default();
+        let mut searched = 0;
         while let Some(file) = files.pop() {
             found.merge(self.find_in(&file, wanted)?);
             searched += 1;
@@ -58,7 +59,8 @@ impl Changes {
         let hash = wanted.object.as_deref().map(|object| self.hash(object));
         // Most lines need not be parsed.
         let hint = hash.clone().or_else(|| wanted.bucket.clone()).or_else(|| wanted.account.map(|id| id.to_string()));
-        let (mut found, mut damaged) = (FoundChanges::default(), 0);
+        let mut found = FoundChanges::default();
+        let mut damaged = 0;
         for line in file.read()?.lines().filter(|line| hint.as_ref().is_none_or(|hint| line.contains(hint))) {
             match serde_json::from_str::<Change>(line) {
                 Ok(change) if matches(wanted, &change) && (hash.is_none() || change.object_hash == hash) => {

@@ -92,7 +92,8 @@ impl Journal {
             state.newest = self.files()?.last().map(|file| file.begun);
         }
         let begun = state.newest.map_or(now, |newest| now.max(Timestamp(newest.0 + 1)));
-        (state.newest, state.has_new_name) = (Some(begun), true);
+        state.newest = Some(begun);
+        state.has_new_name = true;
         Ok(Arc::new(File::create_new(self.dir.join(format!("{}.jsonl", begun.0)))?))
     }
 
@@ -114,7 +115,8 @@ impl Journal {
         let synced = synced.and_then(|()| if has_new_name { File::open(&self.dir)?.sync_all() } else { Ok(()) });
         let mut state = self.state.lock();
         if synced.is_err() {
-            (state.open, state.unsynced) = (None, Vec::new());
+            state.open = None;
+            state.unsynced = Vec::new();
         }
         state.error.take().map_or(synced, Err)
     }
@@ -144,7 +146,8 @@ impl Journal {
 
     /// Deletes the oldest files until the others have at most `bytes_max`, and empty ones that errors have left. Keeps the newest. Returns the deleted bytes.
     pub fn trim(&self, bytes_max: u64) -> io::Result<u64> {
-        let (mut sum, mut deleted) = (0, 0);
+        let mut sum = 0;
+        let mut deleted = 0;
         for (age, file) in self.files()?.iter().rev().enumerate() {
             let len = unless_gone(fs::metadata(&file.path))?.map_or(0, |found| found.len());
             sum += len;

@@ -84,7 +84,8 @@ impl Question<'_> {
     }
 
     fn decide(&self, key_policy: Option<&Policy>) -> Decision {
-        let (request, requester) = (self.request(), &self.caller.requester);
+        let request = self.request();
+        let requester = &self.caller.requester;
         let own: Vec<&Policy> = requester.own.identity.iter().map(Arc::as_ref).collect();
         let policies = requester.own.with(&own, key_policy);
         if key_policy.is_some() { decide_for_key(&request, policies) } else { decide(&request, policies) }
@@ -129,8 +130,8 @@ impl Values for Question<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let requester = &self.caller.requester;
         let context = || self.via_s3.into_iter().flat_map(|(_, context)| context);
-        let (is_on_key, is_via_s3) =
-            (self.action == "kms:CreateKey" || self.arn.contains(":key/"), self.via_s3.is_some());
+        let is_on_key = self.action == "kms:CreateKey" || self.arn.contains(":key/");
+        let is_via_s3 = self.via_s3.is_some();
         match key {
             Key::Spec | Key::CustomerMasterKeySpec if is_on_key => vec!["SYMMETRIC_DEFAULT".into()],
             Key::Usage | Key::CustomerMasterKeyUsage if is_on_key => vec!["ENCRYPT_DECRYPT".into()],

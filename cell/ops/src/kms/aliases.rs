@@ -23,7 +23,8 @@ impl Keys<'_, '_> {
         self.authorise_in_account("*")?;
         let wanted = of_key.map(|name| self.record(self.id(name)?)).transpose()?;
         let mut aliases = self.edit.view.aliases(self.account())?;
-        let (key, created) = (managed_id(self.account_key), Timestamp::default());
+        let key = managed_id(self.account_key);
+        let created = Timestamp::default();
         aliases.push(Alias { name: MANAGED_ALIAS.into(), key, created, updated: created });
         aliases.retain(|alias| wanted.as_ref().is_none_or(|key| key.id == alias.key));
         Ok(aliases)
@@ -36,7 +37,8 @@ impl Keys<'_, '_> {
             if found.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("alias {}", keys.alias_arn(name))).into());
             }
-            let (key, now) = (keys.target(name, target)?, keys.edit.time);
+            let key = keys.target(name, target)?;
+            let now = keys.edit.time;
             Ok(Some(Alias { name: name.into(), key, created: now, updated: now }))
         })
     }

@@ -146,7 +146,8 @@ fn uuid(bits: u128) -> NamedKeyId {
 }
 
 fn checked_description(description: &str) -> Result<String, OpError> {
-    let (found, max) = (description.chars().count(), DESCRIPTION_CHARACTERS_MAX);
+    let found = description.chars().count();
+    let max = DESCRIPTION_CHARACTERS_MAX;
     if found > max {
         return Err(IdentityError::Invalid(format!(
             "Description is {found} characters long, but the maximum is {max}."

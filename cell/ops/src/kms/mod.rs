@@ -152,7 +152,8 @@ impl Keys<'_, '_> {
 
     fn authorise(&self, caller: &Caller, action: &str, key: &NamedKey) -> Result<(), OpError> {
         let stored = Some(key).filter(|key| !self.is_managed(key.id));
-        let (caller, arn) = (&access::on_key(self.edit.view, caller, self.account(), stored)?, self.arn(key.id));
+        let caller = &access::on_key(self.edit.view, caller, self.account(), stored)?;
+        let arn = self.arn(key.id);
         Question { caller, ..self.question(action, &arn) }.authorise(&*caller.requester.policies.of_key(&key.policy)?)
     }
 
@@ -208,7 +209,8 @@ impl Keys<'_, '_> {
 
     /// The managed key as clients see it. Its policy describes what [`usage`] allows, and lets the account read about the key.
     fn managed_record(&self) -> NamedKey {
-        let (account, region) = (self.account(), self.region);
+        let account = self.account();
+        let region = self.region;
         let via_s3 = format!(r#"{{"kms:CallerAccount":"{account}","kms:ViaService":"s3.{region}.amazonaws.com"}}"#);
         let uses = format!(
             r#""Principal":"*","Action":["kms:Decrypt","kms:GenerateDataKey"],"Condition":{{"StringEquals":{via_s3}}}"#

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_key_is_named_by_id_alias_or_arn_in_its_own_account_and_region() {
-        let (owner, id) = (AccountId::new(AccountId::FIRST).expect("in range"), NamedKeyId([0xab; 16]));
+        let owner = AccountId::new(AccountId::FIRST).expect("in range");
+        let id = NamedKeyId([0xab; 16]);
         for (text, expected) in [
             (id.to_string(), KeyName::Id(id)),
             (id.arn("r", owner), KeyName::Id(id)),

@@ -84,7 +84,9 @@ impl Listener {
     /// # Errors
     /// When the permission or the bucket is gone, the account has moved, or an event was lost.
     pub fn read(&self, requester: Requester, cursor: &mut Cursor) -> Result<(String, Batch), OpError> {
-        let (view, account, name) = (self.cell.index.local(), self.account, listener_queue(self.id));
+        let view = self.cell.index.local();
+        let account = self.account;
+        let name = listener_queue(self.id);
         if view.is_withheld(account)? {
             return Err(MOVED);
         }
@@ -104,7 +106,9 @@ impl Listener {
             numbers.push(number);
             Ok(numbers.len() < LISTENER_BATCH_MAX)
         })?;
-        let (mut lines, mut receipts, region) = (String::new(), Vec::new(), self.cell.key_region(account));
+        let mut lines = String::new();
+        let mut receipts = Vec::new();
+        let region = self.cell.key_region(account);
         for number in numbers {
             let Some(Message { id, body: Body::Event(event), .. }) =
                 queues::message(account, number).get(view.reader())?

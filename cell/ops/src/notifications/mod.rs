@@ -38,7 +38,8 @@ pub(super) async fn check_destinations(
     rules: &[Rule],
     validates: bool,
 ) -> Result<(), OpError> {
-    let (view, source) = (cell.view(caller).await?, format!("arn:aws:s3:::{bucket}"));
+    let view = cell.view(caller).await?;
+    let source = format!("arn:aws:s3:::{bucket}");
     for Rule { destination, stated, .. } in rules {
         require_owner(caller, owner)?;
         let refuse = |why: &str| OpError::Messaging {

@@ -137,7 +137,8 @@ impl<'a> Member<'a> {
 
     /// Its ARN, if it is `found`.
     fn arn(&self, found: &Found) -> String {
-        let (Self { account, what, .. }, Found { path, name, .. }) = (self, found);
+        let Self { account, what, .. } = self;
+        let Found { path, name, .. } = found;
         match self.session {
             Some(session) => format!("arn:aws:sts::{account}:{what}/{name}/{session}"),
             None => format!("arn:aws:iam::{account}:{what}{path}{name}"),
@@ -271,7 +272,8 @@ mod tests {
 
     /// Bob, a session of the role, another session of it, and somebody of another cell.
     fn all() -> [String; 4] {
-        let (own, other) = (account(1), account(7));
+        let own = account(1);
+        let other = account(7);
         [
             format!("arn:aws:iam::{own}:user/bob"),
             format!("arn:aws:iam::{own}:role/app/reader"),
@@ -282,7 +284,8 @@ mod tests {
 
     fn allows(stored: &str, who: Who) -> bool {
         let policy = Policy::of_bucket(stored, "b").expect("it was valid");
-        let (resource, owner) = ("arn:aws:s3:::b/k", account(1));
+        let resource = "arn:aws:s3:::b/k";
+        let owner = account(1);
         let request = Request { caller: &Known(who), action: "s3:GetObject", resource, owner, values: &NoValues };
         decide(&request, Policies { identity: &[], session: None, resource: Some(&policy) }).allowed
     }
@@ -292,7 +295,9 @@ mod tests {
     }
 
     fn session(id: &str, session: &str) -> Who {
-        let (path, role, id) = ("/app/".into(), "reader".into(), Some(id.to_owned()));
+        let path = "/app/".into();
+        let role = "reader".into();
+        let id = Some(id.to_owned());
         Who::Session { account: account(1), path, role, id, session: session.into() }
     }
 
@@ -341,7 +346,8 @@ mod tests {
 
     #[test]
     fn whoever_does_not_exist_is_refused_by_name() {
-        let (world, own) = (world(), account(1));
+        let world = world();
+        let own = account(1);
         for path in [
             "iam::A:user/eve",
             "iam::A:user/x/bob",

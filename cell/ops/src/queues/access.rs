@@ -121,7 +121,8 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, on: Resource
     if caller.is_root_of(owner) && RECOVERY.contains(&action) {
         return Ok(());
     }
-    let (resource, policy) = (&arn(cell, owner, on.service, on.name), on.policy(caller)?);
+    let resource = &arn(cell, owner, on.service, on.name);
+    let policy = on.policy(caller)?;
     let requester = caller.with_values(on.values(owner)).requester;
     let own: Vec<&Policy> = requester.own.identity.iter().map(Arc::as_ref).collect();
     let request = Request { caller: &requester.identity, action, resource, owner, values: &*requester };

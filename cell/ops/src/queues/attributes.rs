@@ -14,7 +14,8 @@ impl Content {
     /// # Errors
     /// `MissingParameter` for an empty body, `InvalidMessageContents` for a forbidden character in it, and otherwise `InvalidParameterValue`.
     pub fn check(&self, bytes_max: usize) -> Result<(), OpError> {
-        let (size, count) = (self.size(), self.attributes.len());
+        let size = self.size();
+        let count = self.attributes.len();
         if self.body.is_empty() {
             return Err(OpError::Messaging {
                 code: "MissingParameter",

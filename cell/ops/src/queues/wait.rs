@@ -36,7 +36,8 @@ pub async fn receive(
     queue: &Queue,
     wanted: Receive,
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
-    let (Receive { max, visibility_seconds, until }, clock) = (wanted, &cell.env.clock);
+    let Receive { max, visibility_seconds, until } = wanted;
+    let clock = &cell.env.clock;
     let mut checked = Timestamp::default();
     let received = try_receive(cell, caller, queue, (max, visibility_seconds), &mut checked).await?;
     if !received.is_empty() || clock.now() >= until {
@@ -82,7 +83,8 @@ fn is_idle(cell: &NodeContext, account: AccountId, queue: &Queue, checked: &mut 
     if cell.index.replica().lacks_quorum() {
         return Err(OpError::NoQuorum);
     }
-    let (view, clock) = (cell.index.local(), &cell.env.clock);
+    let view = cell.index.local();
+    let clock = &cell.env.clock;
     // A purge changes the id.
     let current = queues::queue(account, &queue.name).get(view.reader())?.filter(|now| now.created == queue.created);
     let (Some(current), false) = (current, view.is_withheld(account)?) else { return Ok(false) };

@@ -119,7 +119,8 @@ impl DeliveryPolicy {
     }
 
     fn checked(self) -> Result<Self, OpError> {
-        let (retries, content_type) = (self.retries(), self.content_type());
+        let retries = self.retries();
+        let content_type = self.content_type();
         let why = if ![1, retries.min_delay_target, retries.max_delay_target, RETRY_DELAY_SECONDS_MAX].is_sorted() {
             format!(
                 "minDelayTarget must be at least 1, and maxDelayTarget from minDelayTarget to {RETRY_DELAY_SECONDS_MAX}"
@@ -158,7 +159,9 @@ impl Retries {
 
     /// The delay before a retry, without jitter. The first retry is number 1. After `num_retries`, the delay stays at its maximum.
     pub fn delay_seconds(self, retry: u32) -> u32 {
-        let (min, max, steps) = (self.min_delay_target, self.max_delay_target, self.backoff_steps().unwrap_or(0));
+        let min = self.min_delay_target;
+        let max = self.max_delay_target;
+        let steps = self.backoff_steps().unwrap_or(0);
         let Some(delayed) = retry.checked_sub(self.num_no_delay_retries + 1) else { return 0 };
         let Some(step) = delayed.checked_sub(self.num_min_delay_retries) else { return min };
         if step >= steps {

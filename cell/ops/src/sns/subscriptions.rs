@@ -73,7 +73,8 @@ impl Topics<'_> {
     }
 
     fn add(self, edit: &mut Edit<'_>, request: &Subscribe) -> Result<Subscription, OpError> {
-        let (view, arn) = (edit.view, &request.topic_arn);
+        let view = edit.view;
+        let arn = &request.topic_arn;
         let mut topic = self.get(view, "sns:Subscribe", arn)?;
         let new = self.new_subscription(view, request)?;
         let found = topic.subscriptions.iter().find(|known| self.endpoint(known).1 == request.endpoint);
@@ -223,7 +224,8 @@ impl Topics<'_> {
     }
 
     pub async fn subscription_attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let (view, account) = (self.cell.view(self.caller).await?, self.caller.account);
+        let view = self.cell.view(self.caller).await?;
+        let account = self.caller.account;
         let topic = self.get(&view, "sns:GetSubscriptionAttributes", topic_of(arn)?)?;
         let subscription = &topic.subscriptions[position(&topic, arn).ok_or_else(not_found)?];
         let mut derived = Vec::from(self.summary(arn, &topic, subscription));

@@ -91,12 +91,14 @@ impl Topics<'_> {
 
     pub(super) async fn all(self, action: &str) -> Result<Vec<Topic>, OpError> {
         self.authorise(action, "*", None)?;
-        let (view, account) = (self.cell.view(self.caller).await?, self.caller.account);
+        let view = self.cell.view(self.caller).await?;
+        let account = self.caller.account;
         off_thread(self.cell, move || Ok(read::topics(view.reader(), account)?)).await
     }
 
     pub async fn attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let (view, owner) = (self.cell.view(self.caller).await?, self.caller.account);
+        let view = self.cell.view(self.caller).await?;
+        let owner = self.caller.account;
         let topic = self.get(&view, "sns:GetTopicAttributes", arn)?;
         // Terraform expects every topic to have a policy. This one has the same effect as none.
         let policy = access::shown_policy(&view, &topic.attributes)?.unwrap_or_else(|| {

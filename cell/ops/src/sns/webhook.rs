@@ -106,7 +106,9 @@ impl Sender {
     /// Only those of the cell. The failure of an endpoint is counted in the result.
     pub fn deliver<'a>(&'a self, account: AccountId, queue: &'a str) -> BoxFuture<'a, Result<Attempts, OpError>> {
         Box::pin(async move {
-            let (cell, mut attempts, pool) = (&self.cell, Attempts::default(), OnceCell::new());
+            let cell = &self.cell;
+            let mut attempts = Attempts::default();
+            let pool = OnceCell::new();
             let end = cell.env.clock.now() + WORKER_TURN;
             while cell.env.clock.now() < end {
                 let caller = Caller::internal(
@@ -167,13 +169,17 @@ impl<'c> Webhook<'c> {
 
     /// Returns whether the queue had a visible message.
     async fn deliver_batch(&self, pool: &Pool<client::Body>, attempts: &mut Attempts) -> Result<bool, OpError> {
-        let (Topics { cell, caller }, queue, rate) = (self.topics, &self.queue, self.policy.per_second());
+        let Topics { cell, caller } = self.topics;
+        let queue = &self.queue;
+        let rate = self.policy.per_second();
         let wanted =
             Receive { max: rate.min(WEBHOOK_BATCH_MAX), visibility_seconds: None, until: cell.env.clock.now() };
         let received = queues::receive(cell, caller, queue, wanted).await?;
         let next_batch = cell.env.clock.now() + Duration::from_secs(received.len() as u64) / rate;
         let posts: Vec<_> = received.iter().map(|(_, message)| self.post(pool, message)).collect();
-        let (results, mut receipts, mut changes) = (join_all(posts).await, Vec::new(), Vec::new());
+        let results = join_all(posts).await;
+        let mut receipts = Vec::new();
+        let mut changes = Vec::new();
         for ((receipt, _), result) in received.iter().zip(results) {
             metrics::counter!("bulkhead_webhook_attempts_total", "outcome" => if result.is_ok() { "delivered" } else { "failed" }).increment(1);
             match result {
@@ -232,10 +238,8 @@ impl<'c> Webhook<'c> {
         if message.published.as_ref().is_some_and(|published| published.is_raw) {
             request = request.header("x-amz-sns-rawdelivery", "true");
         }
-        let (key, now) = (
-            hmac::Key::new(hmac::HMAC_SHA256, &secret(&self.key, &self.subscription)),
-            cell.env.clock.wall().seconds(),
-        );
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &secret(&self.key, &self.subscription));
+        let now = cell.env.clock.wall().seconds();
         let signature = hmac::sign(&key, format!("{}.{now}.{body}", message.id).as_bytes());
         request
             .header(header::CONTENT_TYPE, self.policy.content_type())
@@ -252,7 +256,8 @@ impl<'c> Webhook<'c> {
     }
 
     fn confirmation(&self, message: &Message, origin: &str) -> String {
-        let (arn, token) = (self.topics.arn(&self.topic.name), token(&self.key, &self.subscription));
+        let arn = self.topics.arn(&self.topic.name);
+        let token = token(&self.key, &self.subscription);
         let fields = [
             ("Type", "SubscriptionConfirmation".to_owned()),
             ("MessageId", message.id.to_string()),

@@ -55,7 +55,8 @@ impl Sqs<'_> {
             }
         }
         if COUNTS.into_iter().any(is_wanted) {
-            let (id, now) = ((self.caller.account, queue.id), view.time()?.max(self.cell.env.clock.wall()));
+            let id = (self.caller.account, queue.id);
+            let now = view.time()?.max(self.cell.env.clock.wall());
             let counts = off_thread(self.cell, move || Ok(read::counts(view.reader(), id, now)?)).await?;
             let counts = [counts.visible, counts.in_flight, counts.delayed].map(|count| count.to_string());
             found.extend(COUNTS.map(String::from).into_iter().zip(counts));
@@ -66,7 +67,8 @@ impl Sqs<'_> {
 
     /// An attribute that AWS does not have.
     fn extension(&self, view: &IndexView, queue: &str, attribute: &str) -> Result<u64, OpError> {
-        let (account, reader) = (self.caller.account, view.reader());
+        let account = self.caller.account;
+        let reader = view.reader();
         let activity = |name| queues::activity(account, name).get(reader).map(Option::unwrap_or_default);
         Ok(match attribute {
             "BulkheadDroppedMessages" => activity(queue)?.dropped,

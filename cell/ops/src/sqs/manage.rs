@@ -170,7 +170,8 @@ fn tag(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
 /// Policies are compared as JSON, so their formatting does not matter.
 fn check_same(existing: &Queue, wanted: &Queue) -> Result<(), OpError> {
     let meaning = |text: &String| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
-    let (existing, wanted) = (settings(existing), settings(wanted));
+    let existing = settings(existing);
+    let wanted = settings(wanted);
     match existing
         .keys()
         .chain(wanted.keys())

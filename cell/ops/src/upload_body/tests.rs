@@ -102,7 +102,8 @@ async fn a_broken_body_ends_with_its_own_error() {
 
 #[tokio::test]
 async fn checksums_cover_all_chunks_whichever_thread_computes_them() {
-    let (content, cut) = (bytes(300_000), ChunkingPolicy { chunk_bytes: 128 << 10, ..CUT });
+    let content = bytes(300_000);
+    let cut = ChunkingPolicy { chunk_bytes: 128 << 10, ..CUT };
     for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Sha1] {
         for sha256 in [None, Some(<sha2::Sha256 as sha2::Digest>::digest(&content).into())] {
             let mut expected = Hasher::new(algorithm);
@@ -158,10 +159,12 @@ async fn no_more_than_a_few_chunks_of_a_body_are_in_memory() {
     let cut = ChunkingPolicy { inline_bytes_max: Some(0), chunk_bytes: chunk };
     let total = 64 * u64::from(chunk);
     let budget = Budget::new(total);
-    let (storing, peak) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
+    let storing = Arc::new(AtomicUsize::new(0));
+    let peak = AtomicUsize::new(0);
     let held_most = AtomicUsize::new(0);
     let store = |_, bytes: Bytes| {
-        let (storing, budget) = (storing.clone(), &budget);
+        let storing = storing.clone();
+        let budget = &budget;
         peak.fetch_max(storing.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         let held_most = &held_most;
         async move {
@@ -176,7 +179,8 @@ async fn no_more_than_a_few_chunks_of_a_body_are_in_memory() {
     };
     let content = bytes(total as usize);
     ingest(body(&content, None), cut, None, &budget, &Md5Pool::default(), store).await.expect("stored");
-    let (peak, held) = (peak.into_inner(), held_most.into_inner() / chunk as usize);
+    let peak = peak.into_inner();
+    let held = held_most.into_inner() / chunk as usize;
     assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak), "{peak} chunks were being stored at once");
     // The hasher may hold one more, which is stored already.
     assert!(held <= CHUNKS_IN_FLIGHT_MAX + 1, "{held} chunks were in memory");

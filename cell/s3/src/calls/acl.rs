@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn headers_name_a_canned_acl_or_its_grants() {
         let other = "ab".repeat(32);
-        let (own, listed) = (owner().canonical_id(), format!("id=\"{other}\", uri=\"{EVERYONE}\""));
+        let own = owner().canonical_id();
+        let listed = format!("id=\"{other}\", uri=\"{EVERYONE}\"");
         let grant = |to, permission| Grant { to, permission };
         for (headers, expected) in [
             (&[][..], Ok(None)),

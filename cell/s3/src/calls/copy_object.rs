@@ -51,7 +51,9 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         lock: marks_but_tags(cx)?,
         encryption: encryption::wanted(head)?,
     };
-    let (cell, caller, head) = (cx.cell().clone(), cx.caller()?, cx.head.clone());
+    let cell = cx.cell().clone();
+    let caller = cx.caller()?;
+    let head = cx.head.clone();
     let copying = async move {
         let copied = copy_object::run(&cell, &caller, asked).await?;
         let answer = result(&copied.etag, copied.modified, copied.checksum.as_ref());
@@ -73,7 +75,8 @@ fn result(etag: &Etag, modified: Timestamp, checksum: Option<&Checksum>) -> Answ
 /// Stores the object that the router has brought from another cell.
 async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> {
     let mut body = copies::body(cx, len)?;
-    let (head, brought) = (&cx.head, copies::brought(&cx.head));
+    let head = &cx.head;
+    let brought = copies::brought(&cx.head);
     if let Some(algorithm) = algorithm_in(head, "x-amz-checksum-algorithm")? {
         body.stated.checksum = Some(StatedChecksum::unstated(algorithm));
     }
@@ -84,7 +87,8 @@ async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> 
     };
     let tags = if says_replace(head, "x-amz-tagging-directive")? { head } else { &brought };
     let marks = Marks { tags: tags::in_header(tags)?, ..marks_but_tags(cx)? };
-    let (condition, encryption) = (write_condition(head)?, encryption::wanted(head)?);
+    let condition = write_condition(head)?;
+    let encryption = encryption::wanted(head)?;
     let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;
     let answer =

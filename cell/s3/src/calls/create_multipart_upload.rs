@@ -17,9 +17,12 @@ use bulkhead_cell_ops::{checksum, create_multipart_upload, upload_id};
 use http::HeaderName;
 
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let (bucket, key) = (cx.bucket(), cx.key());
-    let (algorithm, kind) = (algorithm_in(&cx.head, "x-amz-checksum-algorithm")?, kind_in(&cx.head)?);
-    let (headers, encryption) = (content_headers(&cx.head)?, encryption::wanted(&cx.head)?);
+    let bucket = cx.bucket();
+    let key = cx.key();
+    let algorithm = algorithm_in(&cx.head, "x-amz-checksum-algorithm")?;
+    let kind = kind_in(&cx.head)?;
+    let headers = content_headers(&cx.head)?;
+    let encryption = encryption::wanted(&cx.head)?;
     let asked =
         create_multipart_upload::Request { bucket, key, headers, algorithm, kind, marks: marks(cx)?, encryption };
     let created = create_multipart_upload::run(cx.cell(), &cx.caller()?, asked).await?;

@@ -16,7 +16,8 @@ use bulkhead_s3::Query;
 use http::header;
 
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
-    let (request, limits) = (read(&cx.head.query)?, cx.front.gates.limiter.limits(cx.account()?));
+    let request = read(&cx.head.query)?;
+    let limits = cx.front.gates.limiter.limits(cx.account()?);
     let usage = get_account_usage::run(cx.cell(), &cx.caller()?, request, limits).await?;
     let body = serde_json::to_string(&usage).map_err(|error| OpError::Internal(error.to_string()))?;
     Ok(Answer::document(body).with(header::CONTENT_TYPE, "application/json"))

@@ -38,9 +38,11 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         max_parts: cx.head.parsed("x-amz-max-parts")?.unwrap_or(LIST_KEYS_MAX),
         customer_key: encryption::CUSTOMER.read(&cx.head)?,
     };
-    let (after, max) = (asked.after_part, asked.max_parts.min(LIST_KEYS_MAX));
+    let after = asked.after_part;
+    let max = asked.max_parts.min(LIST_KEYS_MAX);
     let found = get_object_attributes::run(cx.cell(), &cx.caller()?, asked).await?;
-    let (head, checksum) = (&found.head, found.head.checksum.as_ref());
+    let head = &found.head;
+    let checksum = found.head.checksum.as_ref();
     let document = Xml::document("GetObjectAttributesResponse", |xml| {
         if wants("ETag") {
             xml.text("ETag", &etag::show(&head.etag));

@@ -207,7 +207,8 @@ pub(super) fn filter(rule: &Element) -> Result<Filter, Error> {
         let text = conditions.get(name)?;
         text.map(|text| text.trim().parse().map_err(|_| malformed(&format!("{name} must be a number")))).transpose()
     };
-    let (larger_than, smaller_than) = (size("ObjectSizeGreaterThan")?, size("ObjectSizeLessThan")?);
+    let larger_than = size("ObjectSizeGreaterThan")?;
+    let smaller_than = size("ObjectSizeLessThan")?;
     if larger_than.zip(smaller_than).is_some_and(|(larger, smaller): (u64, u64)| larger >= smaller) {
         return Err(wrong("'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'"));
     }

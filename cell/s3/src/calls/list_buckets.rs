@@ -18,7 +18,8 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
             Error::new(Code::InvalidArgument, "Argument max-buckets must be an integer between 1 and 10000")
         })?),
     };
-    let (region, prefix) = (query.get("bucket-region"), query.get("prefix"));
+    let region = query.get("bucket-region");
+    let prefix = query.get("prefix");
     let after = query.get("continuation-token").filter(|token| !token.is_empty()).map(untoken).transpose()?;
     let asked = list_buckets::Request { prefix: prefix.map(str::to_owned), after, max };
     let listed = list_buckets::run(cx.cell(), &cx.caller()?, asked).await?;

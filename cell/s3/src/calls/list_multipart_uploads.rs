@@ -13,8 +13,8 @@ use bulkhead_cell_ops::{list_multipart_uploads, upload_id};
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let query = &cx.head.query;
     let page = Page::read(query, "max-uploads")?;
-    let (key_marker, upload_marker) =
-        (query.get("key-marker").unwrap_or_default(), query.get("upload-id-marker").unwrap_or_default());
+    let key_marker = query.get("key-marker").unwrap_or_default();
+    let upload_marker = query.get("upload-id-marker").unwrap_or_default();
     // S3 ignores an upload id marker without a key marker.
     let after = match (key_marker, upload_marker) {
         ("", _) => None,
@@ -24,7 +24,8 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
             Some((key.to_owned(), Some(upload_id::parse(upload).map_err(invalid)?)))
         }
     };
-    let (prefix, delimiter) = (page.prefix.clone(), page.delimiter.clone());
+    let prefix = page.prefix.clone();
+    let delimiter = page.delimiter.clone();
     let asked = list_multipart_uploads::Request { bucket: cx.bucket(), prefix, delimiter, after, max: page.max };
     let listed = list_multipart_uploads::run(cx.cell(), &cx.caller()?, asked).await?;
     let next = listed.next.filter(|_| page.max > 0);

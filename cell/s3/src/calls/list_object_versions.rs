@@ -16,7 +16,8 @@ use bulkhead_cell_ops::{list_object_versions, version_id};
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let query = &cx.head.query;
     let page = Page::read(query, "max-keys")?;
-    let (key_marker, version_marker) = (query.get("key-marker").unwrap_or_default(), query.get("version-id-marker"));
+    let key_marker = query.get("key-marker").unwrap_or_default();
+    let version_marker = query.get("version-id-marker");
     if version_marker.is_some_and(|marker| !marker.is_empty()) && key_marker.is_empty() {
         let message = "A version-id marker cannot be specified without a key marker.";
         return Err(Error::new(Code::InvalidArgument, message));

@@ -9,7 +9,8 @@ use crate::{answer::Answer, context::Context, error::Error, xml::Xml};
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let query = &cx.head.query;
     let page = Page::read(query, "max-keys")?;
-    let (token_sent, start_after) = (query.get("continuation-token"), query.get("start-after"));
+    let token_sent = query.get("continuation-token");
+    let start_after = query.get("start-after");
     let after = match token_sent {
         // An empty token is that of the first page.
         None | Some("") => start_after.map(str::to_owned),

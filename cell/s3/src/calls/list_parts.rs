@@ -13,7 +13,8 @@ use bulkhead_cell_ops::{list_parts, upload_id};
 
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let query = &cx.head.query;
-    let (max, id) = (page_size(query, "max-parts")?, query.get("uploadId").unwrap_or_default());
+    let max = page_size(query, "max-parts")?;
+    let id = query.get("uploadId").unwrap_or_default();
     let after: u16 = query.get("part-number-marker").unwrap_or("0").parse().map_err(|_| {
         Error::new(Code::InvalidArgument, "Argument part-number-marker must be an integer between 0 and 65535")
     })?;

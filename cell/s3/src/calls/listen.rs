@@ -41,10 +41,12 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let (filter, ping) = read(&cx.head.query)?;
     let claim = RequestSignature::read(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
     let listener = Listener::open(cx.cell(), &cx.caller()?, cx.bucket(), filter).await?;
-    let ((lines, mut body), (end, ended)) = (mpsc::channel(1), oneshot::channel::<Error>());
+    let (lines, mut body) = mpsc::channel(1);
+    let (end, ended) = oneshot::channel::<Error>();
     let client = Client { front: Arc::clone(&cx.front), head: Arc::clone(&cx.head), claim, ping, lines };
     let tasks = &cx.cell().env.tasks;
-    let (draining, stopping) = (tasks.draining(), tasks.stopping());
+    let draining = tasks.draining();
+    let stopping = tasks.stopping();
     // The connection polls the body only while the client reads, but the lease must be renewed regardless.
     tasks.spawn("listener", async move {
         let serve = async move {
@@ -107,7 +109,8 @@ struct Client {
 impl Client {
     /// Sends events as fast as the client reads them, until it disconnects.
     async fn forward(&self, listener: &Listener) -> Result<(), Error> {
-        let (clock, mut cursor) = (&self.front.cell.env.clock, Cursor::default());
+        let clock = &self.front.cell.env.clock;
+        let mut cursor = Cursor::default();
         let mut ping_due = clock.now();
         while let Ok(room) = self.lines.reserve().await {
             let (lines, batch) = listener.read(self.requester().await?, &mut cursor)?;
@@ -127,13 +130,16 @@ impl Client {
     /// The signer of the request with its present policies, unless its credentials or its presigned URL are no longer valid.
     async fn requester(&self) -> Result<Requester, Error> {
         let S3Api { cell, keys, policies, .. } = &*self.front;
-        let (time, now) = (cell.env.clock.wall(), cell.env.clock.now());
+        let time = cell.env.clock.wall();
+        let now = cell.env.clock.now();
         if !self.head.headers.contains_key(header::AUTHORIZATION) {
             self.claim.check_time(time)?;
         }
         let named = Named { key: &self.claim.access_key, token: self.head.text(SECURITY_TOKEN)?, account: None };
         let (signer, _) = keys.find(named, time, now, now + REQUEST_TIMEOUT).await?;
-        let (head, web, region) = (Arc::clone(&self.head), signer.web.clone(), Arc::clone(&cell.region));
+        let head = Arc::clone(&self.head);
+        let web = signer.web.clone();
+        let region = Arc::clone(&cell.region);
         let values = Box::new(RequestValues { head, document: Bytes::new(), time, form: None, web, region });
         Ok(Requester {
             identity: signer.identity.clone(),

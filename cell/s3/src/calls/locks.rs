@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn retention_needs_a_mode_and_a_date() {
-        let (mode, until) = ("x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date");
+        let mode = "x-amz-object-lock-mode";
+        let until = "x-amz-object-lock-retain-until-date";
         let read = |headers: &[(&str, &str)]| in_headers(&head("PUT", "/b/k", headers)).map_err(|error| error.code);
         let locked = read(&[(mode, "COMPLIANCE"), (until, "2030-01-01T00:00:00.000Z")]).expect("valid");
         let expected = Retention { mode: RetentionMode::Compliance, until: Timestamp(1_893_456_000_000) };

@@ -23,7 +23,8 @@ pub async fn object(cx: &Context, key: String, by: Asked) -> Result<Answer, Erro
         Asked::ByClient => get_object::Request { key, ..asked(cx)? },
         Asked::ByWebsite => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
     };
-    let (cell, caller) = (cx.cell(), cx.caller()?);
+    let cell = cx.cell();
+    let caller = cx.caller()?;
     let found = if cx.head.method == Method::HEAD {
         let head_object::Response { head, range, len, .. } = head_object::run(cell, &caller, asked).await?;
         Found { object: head, range, len, content: nothing() }

@@ -31,7 +31,9 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let stated = Stated::read(&cx.head)?.with_default_checksum();
     let mut body = object_bytes(cx.body.take(), cx.meter()?, stated, None)?;
     body.stream = within(body.stream, conditions.bytes);
-    let (headers, marks, condition) = (content_headers(&cx.head)?, marks(cx)?, Default::default());
+    let headers = content_headers(&cx.head)?;
+    let marks = marks(cx)?;
+    let condition = Default::default();
     let encryption = encryption::wanted(&cx.head)?;
     let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;

@@ -16,8 +16,10 @@ use http::{HeaderName, StatusCode, header};
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let stated = Stated::read(&cx.head)?.with_default_checksum();
     let (body, undecodable) = delta::object_bytes(cx, stated)?;
-    let (headers, condition) = (content_headers(&cx.head)?, write_condition(&cx.head)?);
-    let (marks, encryption) = (marks(cx)?, encryption::wanted(&cx.head)?);
+    let headers = content_headers(&cx.head)?;
+    let condition = write_condition(&cx.head)?;
+    let marks = marks(cx)?;
+    let encryption = encryption::wanted(&cx.head)?;
     let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await.map_err(|error| undecodable.or(error))?;
     let answer = stored(&etag::show(&put.etag), put.checksum.as_ref())?;

@@ -65,7 +65,8 @@ pub(super) fn range(text: &str) -> Option<RangeSpec> {
         ("", last) => Some(RangeSpec::Suffix { len: number(last)? }),
         (first, "") => Some(RangeSpec::From { first: number(first)? }),
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             (first <= last).then_some(RangeSpec::Span { first, last })
         }
     }

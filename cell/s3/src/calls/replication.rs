@@ -136,7 +136,8 @@ fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
             rule.all("Destination").next().ok_or_else(|| malformed("a Rule needs a Destination"))?,
         )?,
     };
-    let (is_first, has_key) = (is_first_version(&read), read.destination.key.is_some());
+    let is_first = is_first_version(&read);
+    let has_key = read.destination.key.is_some();
     Err(match read.markers {
         _ if read.filter.larger_than.or(read.filter.smaller_than).is_some() => {
             malformed("a replication Filter cannot specify object sizes")
@@ -254,10 +255,8 @@ mod tests {
 
     #[test]
     fn rules_that_s3_refuses_or_that_cannot_be_carried_out_are_refused() {
-        let (second, existing) = (
-            format!("<Filter/>{OFF}"),
-            "<ExistingObjectReplication><Status>Enabled</Status></ExistingObjectReplication>",
-        );
+        let second = format!("<Filter/>{OFF}");
+        let existing = "<ExistingObjectReplication><Status>Enabled</Status></ExistingObjectReplication>";
         let kms = "<SourceSelectionCriteria><SseKmsEncryptedObjects><Status>Enabled</Status></SseKmsEncryptedObjects></SourceSelectionCriteria>";
         for (stated, code) in [
             (&[("<Filter/>", "one")][..], Code::InvalidRequest),

@@ -287,7 +287,8 @@ mod tests {
 
     #[test]
     fn a_tag_that_no_object_can_have_matches_nothing_and_a_weak_one_where_that_is_allowed() {
-        let (own, hex) = (Etag { md5: [0xab; 16], parts: None }, "ab".repeat(16));
+        let own = Etag { md5: [0xab; 16], parts: None };
+        let hex = "ab".repeat(16);
         let read =
             |text: &str, weak| etags(&head("GET", "/b/k", &[("if-match", text)]), "if-match", weak).expect("text");
         assert_eq!(read("*", false), Some(EtagMatch::Any));

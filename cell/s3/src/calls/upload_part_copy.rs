@@ -32,7 +32,9 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         number,
         encryption: encryption::wanted(&cx.head)?,
     };
-    let (cell, caller, head) = (cx.cell().clone(), cx.caller()?, cx.head.clone());
+    let cell = cx.cell().clone();
+    let caller = cx.caller()?;
+    let head = cx.head.clone();
     let copying = async move {
         let (copied, version) = upload_part_copy::run(&cell, &caller, asked).await?;
         Ok(copied_from(result(&copied, &head), version))

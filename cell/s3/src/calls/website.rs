@@ -77,7 +77,8 @@ fn rules(rules: &Element) -> Result<Vec<RoutingRule>, Error> {
 
 fn rule(rule: &Element) -> Result<RoutingRule, Error> {
     rule.has_only(&["Condition", "Redirect"])?;
-    let (mut prefix, mut status) = (None, None);
+    let mut prefix = None;
+    let mut status = None;
     if let Some(condition) = one(rule, "Condition")? {
         condition.has_only(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
         prefix = text(condition, "KeyPrefixEquals")?;

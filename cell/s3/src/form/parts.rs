@@ -34,7 +34,8 @@ pub struct Parts {
 /// When there is no file, or too much in front of it.
 pub fn read(body: Incoming, boundary: String) -> BoxFuture<'static, Result<Parts, Error>> {
     async move {
-        let (frames, is_at_file) = (Frames::new(body), Arc::new(AtomicBool::new(false)));
+        let frames = Frames::new(body);
+        let is_at_file = Arc::new(AtomicBool::new(false));
         let frames = Frames { is_at_file: Arc::clone(&is_at_file), ..frames };
         let mut parts = Multipart::new(frames, boundary);
         let mut fields = Vec::new();

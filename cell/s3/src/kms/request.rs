@@ -123,7 +123,8 @@ mod tests {
     fn pages_have_each_entry_once() {
         let action = Action::find("TrentService.ListKeys").expect("built");
         for limit in 1..=4 {
-            let (mut marker, mut seen) = (Value::Null, Vec::new());
+            let mut marker = Value::Null;
+            let mut seen = Vec::new();
             loop {
                 let request =
                     Request::parse(action, json!({ "Limit": limit, "Marker": marker }).to_string().as_bytes());

@@ -62,7 +62,9 @@ pub fn tag_permission(form: &Form) -> Option<&'static str> {
 
 /// The values of the request alone.
 pub fn of_request(on: On, form: &Form) -> ValueList {
-    let (values, action, session) = (ValueList::default(), form.action(), &form.session);
+    let values = ValueList::default();
+    let action = form.action();
+    let session = &form.session;
     if on == On::Trust {
         values
             .with_tags(TagOf::Request, &session.tags)

@@ -79,12 +79,15 @@ pub fn list_roles(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
 
 pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let web = web_identity(form)?;
-    let (name, session) = (form.role_in_arn()?, form.need("RoleSessionName")?);
+    let name = form.role_in_arn()?;
+    let session = form.need("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
     let attributes = (form.get("Policy"), Some(web), &form.session);
     let made = edit.assume_role(name, (session, Some(&web.person())), attributes, None, seconds, cell_key)?;
-    let (account, path, session) = (edit.account, role.path, session.to_owned());
+    let account = edit.account;
+    let path = role.path;
+    let session = session.to_owned();
     let signer = Identity::Session { account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {
         credentials(xml, &made);

@@ -20,7 +20,8 @@ use bulkhead_cell_ops::{
 
 /// The managed policy with the ARN in the request.
 pub fn policy_of(form: &Form, edit: &Edit<'_>) -> Result<ManagedPolicy, OpError> {
-    let (policy, arn) = (edit.managed_policy(form.policy_name()?)?, form.need("PolicyArn")?);
+    let policy = edit.managed_policy(form.policy_name()?)?;
+    let arn = form.need("PolicyArn")?;
     if write::policy_arn(edit.account, &policy) == arn {
         return Ok(policy);
     }
@@ -49,7 +50,8 @@ pub fn create(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
         check_path(path)?;
     }
     let description = form.get("Description").map(str::to_owned);
-    let (name, path) = (form.need("PolicyName")?, form.get("Path").unwrap_or("/"));
+    let name = form.need("PolicyName")?;
+    let path = form.get("Path").unwrap_or("/");
     let policy =
         edit.create_managed(name, path, (description, form.tags()), form.need("PolicyDocument")?.to_owned())?;
     document(|xml| xml.group("Policy", |xml| write::policy(xml, edit.account, &policy, 0)))
@@ -155,7 +157,8 @@ pub fn create_version(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome 
 }
 
 pub fn get_version(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let (policy, number) = (policy_of(form, edit)?, form.version()?);
+    let policy = policy_of(form, edit)?;
+    let number = form.version()?;
     let missing = || IdentityError::NoSuchEntity(format!("policy version v{number}"));
     let found = policy.versions.iter().find(|version| version.number == number).ok_or_else(missing)?;
     document(|xml| xml.group("PolicyVersion", |xml| write::version(xml, found, policy.default, true)))

@@ -49,13 +49,17 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         let requested = cx.token_tags.take().unwrap_or_else(|| form.session_tags());
         form.session = requested.inherit(&cx.policies.attributes.session)?;
     }
-    let (caller, cell_key) = (cx.caller()?, cx.front.keys.cell_key().clone());
-    (form.signing_session, form.requester) = (cx.session.clone(), Some(caller.clone()));
+    let caller = cx.caller()?;
+    let cell_key = cx.front.keys.cell_key().clone();
+    form.signing_session = cx.session.clone();
+    form.requester = Some(caller.clone());
     let result = change(cx.cell(), &caller, |edit| {
         action.authorise(&caller, &form, edit)?;
         (action.run)(&form, edit, &cell_key)
     });
-    let (result, name, id) = (result.await?, form.action(), cx.id.to_string());
+    let result = result.await?;
+    let name = form.action();
+    let id = cx.id.to_string();
     let namespace = if action.service() == "sts" { NAMESPACE_STS } else { NAMESPACE_IAM };
     let answer = Xml::in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
         if let Some(result) = result {

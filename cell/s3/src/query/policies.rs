@@ -38,7 +38,8 @@ pub fn put_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome 
 }
 
 pub fn get_own(form: &Form, edit: &mut Edit<'_>, kind: IdentityKind) -> Outcome {
-    let (of, wanted) = (edit.identity(kind, name(form, kind)?)?, form.need("PolicyName")?);
+    let of = edit.identity(kind, name(form, kind)?)?;
+    let wanted = form.need("PolicyName")?;
     let missing = || IdentityError::NoSuchEntity(format!("policy with name {wanted}"));
     let policy = of.policies.iter().find(|policy| policy.name == wanted).ok_or_else(missing)?;
     document(|xml| {

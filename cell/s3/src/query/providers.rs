@@ -30,7 +30,8 @@ pub fn arns_of(form: &Form, edit: &Edit<'_>) -> Result<Vec<String>, OpError> {
 }
 
 pub fn create(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> Outcome {
-    let (clients, thumbprints) = (form.list("ClientIDList"), form.list("ThumbprintList"));
+    let clients = form.list("ClientIDList");
+    let thumbprints = form.list("ThumbprintList");
     let made = edit.create_provider(form.need("Url")?, clients, thumbprints, form.tags())?;
     document(|xml| {
         xml.text(ARN, &provider_arn(edit.account, provider_name(&made.issuer)));

@@ -31,7 +31,8 @@ use bulkhead_policy::Identity as Signer;
 /// # Errors
 /// `AccessDenied`, also for a role that does not exist: its names are for the account only.
 pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &Edit<'_>) -> Result<(), OpError> {
-    let (name, arn) = (form.role_in_arn()?, form.need("RoleArn")?);
+    let name = form.role_in_arn()?;
+    let arn = form.need("RoleArn")?;
     let role = edit.view.identity(edit.account, IdentityKind::Role, name)?;
     let role = role.filter(|role| write::arn(edit.account, "role", &role.path, &role.name) == arn);
     authorise_role(
@@ -114,7 +115,8 @@ pub fn list_instance_profiles(form: &Form, edit: &mut Edit<'_>, _: &CellKey) -> 
 }
 
 pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
-    let (name, session) = (form.role_in_arn()?, form.need("RoleSessionName")?);
+    let name = form.role_in_arn()?;
+    let session = form.need("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
     let is_chained = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
@@ -128,7 +130,8 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let attributes = (form.get("Policy"), None, &form.session);
     let source = form.source_key().map(|key| RoleSource { key, session: form.signing_session.as_deref() });
     let made = edit.assume_role(name, (session, person), attributes, source, seconds, cell_key)?;
-    let (path, session) = (role.path, session.to_owned());
+    let path = role.path;
+    let session = session.to_owned();
     let signer = Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {
         credentials(xml, &made);

@@ -67,7 +67,8 @@ pub struct Signer {
 
 impl Signer {
     fn new(credential: Credential, identity: Caller, policies: OwnPolicies) -> Self {
-        let (derived, is_noted) = (DerivedKey::default(), AtomicBool::default());
+        let derived = DerivedKey::default();
+        let is_noted = AtomicBool::default();
         Self { credential, identity, policies, web: None, session: None, derived, is_noted }
     }
 }
@@ -229,7 +230,8 @@ impl Keys {
         found.policies.session = limit;
         found.web = session.web.map(Arc::new);
         let attributes = Arc::make_mut(&mut found.policies.attributes);
-        (attributes.issued, attributes.session) = (issued, session.tags);
+        attributes.issued = issued;
+        attributes.session = session.tags;
         Ok(found)
     }
 
@@ -244,7 +246,9 @@ impl Keys {
         let role = view.identity(account, IdentityKind::Role, name)?.filter(|role| role.id == id);
         let Some(role) = role else { return Ok(None) };
         let policies = self.policies_of(view, account, &role)?;
-        let (path, id, session) = (role.path, Some(role.id), session.to_owned());
+        let path = role.path;
+        let id = Some(role.id);
+        let session = session.to_owned();
         let identity = Identity::Session { account, path, role: role.name, id, session };
         let credential = Credential { account, sealed_secret: Vec::new() };
         Ok(Some(Signer::new(credential, Caller::Known(identity), policies)))
@@ -336,7 +340,8 @@ mod tests {
 
     #[test]
     fn a_credential_is_looked_up_again_before_long_and_no_more_are_kept_than_there_is_room_for() {
-        let (mut kept, now) = (HashMap::new(), bulkhead_service::env::Clock::system().now());
+        let mut kept = HashMap::new();
+        let now = bulkhead_service::env::Clock::system().now();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let credential = Credential { account, sealed_secret: Vec::new() };
         let identity = Caller::Known(Identity::Root(account));

@@ -178,7 +178,8 @@ impl RequestSignature {
         let need =
             |name: &str| form.get(name).ok_or_else(|| bad(format!("Bucket POST must contain a field named '{name}'.")));
         if let (None, Some(key)) = (form.get("x-amz-algorithm"), form.get("awsaccesskeyid")) {
-            let (access_key, signature) = (key.to_owned(), need("signature")?.to_owned());
+            let access_key = key.to_owned();
+            let signature = need("signature")?.to_owned();
             return Ok(Self {
                 access_key,
                 signature,
@@ -193,7 +194,8 @@ impl RequestSignature {
         let signed = scope.zip(date).filter(|(scope, date)| scope.date == basic_date(*date)[..8]);
         let (scope, date) =
             signed.ok_or_else(|| bad("The date in x-amz-credential does not match x-amz-date.".into()))?;
-        let (access_key, signature) = (scope.access_key.clone(), need("x-amz-signature")?.to_owned());
+        let access_key = scope.access_key.clone();
+        let signature = need("x-amz-signature")?.to_owned();
         Ok(Self {
             access_key,
             signature,
@@ -230,7 +232,8 @@ impl RequestSignature {
     /// # Errors
     /// `AccessDenied` or `RequestTimeTooSkewed`
     pub fn check_time(&self, now: Timestamp) -> Result<(), Error> {
-        let (now, skew) = (now.seconds(), u64::from(CLOCK_SKEW_SECONDS_MAX));
+        let now = now.seconds();
+        let skew = u64::from(CLOCK_SKEW_SECONDS_MAX);
         let expired = || Error::new(Code::AccessDenied, "Request has expired");
         match &self.version {
             Version::Two { expires } => match expires.parse::<u64>() {

@@ -72,10 +72,8 @@ fn a_url_of_sts_can_be_fetched_whatever_method_it_was_signed_for() {
              &X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature={signature}"
         )
     };
-    let (get, post) = (
-        "442d321ebf3604f814ed4fc134c7742254dc57f1f2e81dbb95f3f6b878948567",
-        "b0d9dfca07306353a08ff9d2fe7c965ee289069eea48b221021a003073ea304f",
-    );
+    let get = "442d321ebf3604f814ed4fc134c7742254dc57f1f2e81dbb95f3f6b878948567";
+    let post = "b0d9dfca07306353a08ff9d2fe7c965ee289069eea48b221021a003073ea304f";
     for (method, signature, body, is_right) in [
         ("GET", get, EMPTY, true),
         ("GET", post, EMPTY, true),
@@ -186,7 +184,8 @@ fn a_request_is_good_for_a_quarter_of_an_hour_and_a_url_until_it_expires() {
     let signed = authorization("host;x-amz-date", "0");
     let signed = [("authorization", &*signed), ("x-amz-date", "20130524T000000Z")];
     let two = format!("/b/k?AWSAccessKeyId=a&Signature=b&Expires={}", DATE + 60);
-    let (skewed, expired) = (Some(Code::RequestTimeTooSkewed), Some(Code::AccessDenied));
+    let skewed = Some(Code::RequestTimeTooSkewed);
+    let expired = Some(Code::AccessDenied);
     for (target, headers, now, expected) in [
         ("/b/k", &signed[..], DATE, None),
         ("/b/k", &signed, DATE + 900, None),

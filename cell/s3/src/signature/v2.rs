@@ -56,7 +56,8 @@ pub fn verify(secret: &str, head: &Head, expires: &str, signature: &str) -> bool
     let path = head.uri.path();
     // The slash behind a bucket means nothing: boto signs `/bucket/` and asks for `/bucket`.
     let bucket = path.strip_suffix('/').unwrap_or(path);
-    let (without, with) = (bucket.to_owned(), format!("{bucket}/"));
+    let without = bucket.to_owned();
+    let with = format!("{bucket}/");
     let is_bucket = head.address.bucket.is_some() && head.address.key.is_none();
     let paths = if is_bucket { vec![without, with] } else { vec![path.to_owned()] };
     paths.iter().any(|path| signs(secret, &text(head, path, expires), signature))

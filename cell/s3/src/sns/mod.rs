@@ -46,7 +46,9 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     }
     let scheme = if cx.head.headers.contains_key(headers::TLS) { "https" } else { "http" };
     let host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let (cell, caller, origin) = (cx.cell(), &cx.caller()?.with_values(request.values()), format!("{scheme}://{host}"));
+    let cell = cx.cell();
+    let caller = &cx.caller()?.with_values(request.values());
+    let origin = format!("{scheme}://{host}");
     queues::require_upgrade(cell, caller, "SNS").await?;
     let result = execute(Topics { cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
         error if error.name == Some("NotFound") && action.ends_with("Resource") => {
@@ -115,7 +117,8 @@ async fn publish_batch(
     arn: &str,
     entries: Vec<(String, Result<Content, OpError>)>,
 ) -> Result<String, OpError> {
-    let (mut valid, mut failed) = (Vec::new(), Vec::new());
+    let mut valid = Vec::new();
+    let mut failed = Vec::new();
     for (id, entry) in entries {
         match entry {
             Ok(content) => valid.push((id, content)),

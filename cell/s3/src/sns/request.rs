@@ -54,7 +54,8 @@ impl Request {
             "TagResource" => Self::Tag(form.need("ResourceArn")?, tags(form)?),
             "UntagResource" => Self::Untag(form.need("ResourceArn")?, form.list("TagKeys.member")?),
             "Subscribe" => {
-                let (protocol, endpoint) = (form.need("Protocol")?.to_ascii_lowercase(), form.need("Endpoint")?);
+                let protocol = form.need("Protocol")?.to_ascii_lowercase();
+                let endpoint = form.need("Endpoint")?;
                 let request =
                     Subscribe { topic_arn: form.need("TopicArn")?, protocol, endpoint, attributes: attributes(form)? };
                 Self::Subscribe { request, returns_arn: flag(form, "ReturnSubscriptionArn")? }
@@ -119,7 +120,8 @@ fn flag(form: &mut Parameters, name: &str) -> Result<bool, OpError> {
 }
 
 fn message(form: &mut Parameters) -> Result<Content, OpError> {
-    let (body, subject) = (form.need("Message")?, form.text("Subject")?);
+    let body = form.need("Message")?;
+    let subject = form.text("Subject")?;
     let attributes = form.message_attributes("MessageAttributes.entry")?;
     form.finish()?;
     Topics::message(Content { body, attributes, ..Content::default() }, subject)

@@ -146,7 +146,8 @@ pub async fn run(sqs: &Sqs<'_>, queue: &str, operation: Operation, waited: Durat
 
 fn outcome<T: Into<Value>>(ids: Option<Vec<String>>, mut results: Entries<T>) -> Result<Value, OpError> {
     let Some(ids) = ids else { return results.pop().expect("a single action has one entry").map(Into::into) };
-    let (mut successful, mut failed) = (Vec::new(), Vec::new());
+    let mut successful = Vec::new();
+    let mut failed = Vec::new();
     for (id, result) in ids.into_iter().zip(results) {
         match result {
             Ok(fields) => successful.push(with(fields.into(), "Id", id)),

@@ -50,7 +50,8 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
-    let (action, body) = (String::from_utf8_lossy(parts.next().unwrap_or_default()), parts.next().unwrap_or_default());
+    let action = String::from_utf8_lossy(parts.next().unwrap_or_default());
+    let body = parts.next().unwrap_or_default();
     for parameters in
         [Parameters::from_json(body), Parameters::from_form(&http::Uri::default(), body)].into_iter().flatten()
     {

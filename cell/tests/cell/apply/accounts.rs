@@ -128,7 +128,9 @@ fn put_settings(n: u64, settings: Settings) -> Command {
 fn an_account_gets_exactly_its_quota_and_what_frees_as_much_as_it_takes_has_room() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let (bytes, objects, buckets) = (Some(10), Some(2), Some(1));
+    let bytes = Some(10);
+    let objects = Some(2);
+    let buckets = Some(1);
     world.must(put_settings(1, Settings { bytes, objects, buckets, version: 1, ..Settings::default() }));
     put_small(&mut world, bucket, "a", 1, 10);
     let second = world.small(bucket, "b", 1, 1);
@@ -142,7 +144,8 @@ fn an_account_gets_exactly_its_quota_and_what_frees_as_much_as_it_takes_has_room
 #[test]
 fn what_is_reserved_and_not_held_yet_is_known_and_a_default_quota_reserves_nothing() {
     let mut world = World::new();
-    let (theirs, others) = (world.bucket("b", 1), world.bucket("c", 2));
+    let theirs = world.bucket("b", 1);
+    let others = world.bucket("c", 2);
     for (bucket, n, size) in [(theirs, 1, 10), (others, 2, 30)] {
         put_small(&mut world, bucket, "a", n, size);
     }

@@ -28,7 +28,8 @@ fn put(world: &mut World, bucket: BucketId, is_encrypted: bool) -> ChunkId {
 #[test]
 fn each_version_has_its_own_chunk_in_a_copy_and_in_a_backup() {
     for is_encrypted in [true, false] {
-        let (mut from, mut to) = (World::new(), target());
+        let mut from = World::new();
+        let mut to = target();
         from.must(create(1, key(1, "root")));
         let bucket = from.bucket("one", 1);
         from.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
@@ -82,7 +83,8 @@ fn a_chunk_keeps_its_name_in_the_undo_log_of_a_deleted_bucket() {
 
 #[test]
 fn the_chunk_of_a_part_is_found_in_a_copy_and_in_a_backup() {
-    let (mut from, mut to) = (World::new(), target());
+    let mut from = World::new();
+    let mut to = target();
     from.must(create(1, key(1, "root")));
     let bucket = from.bucket("one", 1);
     let mut begin = create_upload(bucket, "k", upload(1));

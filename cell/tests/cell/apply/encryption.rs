@@ -157,9 +157,12 @@ fn an_old_version_is_encrypted_in_place_unless_it_was_replaced() {
     put_large(&mut world, bucket, "k", 1, 5);
     lock(&mut world, bucket);
     let before = current(&world, bucket);
-    let (version, replaces) = (before.version().name(), before.layout.first_blob());
+    let version = before.version().name();
+    let replaces = before.layout.first_blob();
     let encrypt = |world: &mut World, version, replaces, len| {
-        let (key, layout, encryption) = ("k".into(), Layout::Segments(world.segments(len)), by_key(1));
+        let key = "k".into();
+        let layout = Layout::Segments(world.segments(len));
+        let encryption = by_key(1);
         let command = EncryptObject { bucket, key, version, replaces, layout, body: None, encryption };
         world.run(Command::EncryptObject(Box::new(command)))
     };

@@ -57,7 +57,8 @@ pub(super) fn subscribe(world: &mut World, bucket: BucketId) {
 
 /// The type and key of each stored event. Panics unless their sequencers increase.
 pub(super) fn events(world: &World) -> Vec<String> {
-    let (mut events, mut last) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut last = 0;
     for (_, message) in
         read::rows::<Message>(&world.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("memory")
     {
@@ -108,7 +109,8 @@ fn replicas_restores_merges_and_failures_have_one_event_however_often_they_are_r
     let mut copy = || format::encode(&Object { layout: Layout::Segments(world.segments(5)), ..object.clone() }).into();
     let receive =
         |key: &str, version| Command::Replica(ReplicationCommand::Receive { bucket, key: key.into(), version });
-    let (version, revision) = (object.version().id, replication::revision(&Marks::default()));
+    let version = object.version().id;
+    let revision = replication::revision(&Marks::default());
     let versions = vec![Settlement { key: "a".into(), version, revision, status: Some(Status::Failed) }];
     let commands = [
         receive("replica", Received::Version { object: copy(), body: None }),
@@ -144,7 +146,8 @@ fn a_rewind_keeps_the_rules_and_has_events() {
 #[test]
 fn an_import_has_no_events_and_its_rules_apply_even_without_their_queue() {
     for has_queue in [true, false] {
-        let (mut world, mut other) = (World::new(), target());
+        let mut world = World::new();
+        let mut other = target();
         let bucket = world.bucket("one", 1);
         put_small(&mut world, bucket, "old", 1, 5);
         if has_queue {
@@ -174,7 +177,8 @@ fn older_builds_never_meet_the_new_rows() {
         let row = keys::buckets::notifications(bucket);
         assert_eq!(mutations.contains(&Mutation::Delete { family: row.family, key: row.key }), has_rules);
     }
-    let (rules, message) = (keys::buckets::notifications(BucketId(1)), keys::queues::message(account(1), 1));
+    let rules = keys::buckets::notifications(BucketId(1));
+    let message = keys::queues::message(account(1), 1);
     for (family, key) in [(rules.family, rules.key), (message.family, message.key)] {
         let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
         assert_eq!(Page { rows, ..Page::default() }.formats().max(), Some(format::V14));

@@ -37,9 +37,11 @@ pub(super) fn digests(world: &mut World, n: u64) -> BTreeMap<String, BucketDiges
 #[test]
 fn an_account_that_nobody_follows_has_no_feed_and_others_are_not_in_it() {
     let mut world = World::new();
-    let (mine, theirs) = (world.bucket("mine", 1), world.bucket("theirs", 2));
+    let mine = world.bucket("mine", 1);
+    let theirs = world.bucket("theirs", 2);
     let next = follow(&mut world, 1, "f");
-    let (first, other) = (world.small(mine, "k", 1, 3), world.small(theirs, "k", 1, 3));
+    let first = world.small(mine, "k", 1, 3);
+    let other = world.small(theirs, "k", 1, 3);
     world.must(Command::PutObject(other));
     assert_eq!(read(&world, 1, next), FeedPage::Entries(Vec::new()));
     world.must(Command::PutObject(first));
@@ -53,7 +55,8 @@ fn an_account_that_nobody_follows_has_no_feed_and_others_are_not_in_it() {
 fn entries_go_when_all_have_read_them_and_the_feed_with_its_last_follower() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let (slow, fast) = (follow(&mut world, 1, "slow"), follow(&mut world, 1, "fast"));
+    let slow = follow(&mut world, 1, "slow");
+    let fast = follow(&mut world, 1, "fast");
     assert_eq!(slow, fast);
     for tag in 1..=3 {
         put_small(&mut world, bucket, "k", tag, 3);
@@ -87,7 +90,9 @@ fn a_feed_is_bounded_in_bytes_and_time_and_says_so_to_who_fell_behind() {
     // As if the feed were nearly full.
     let mut feed = row.get(&world.store).expect("memory").expect("it is followed");
     feed.bytes += FEED_BYTES_MAX - feed.bytes;
-    let (family, key, value) = (row.family, row.key.clone(), format::encode(&feed));
+    let family = row.family;
+    let key = row.key.clone();
+    let value = format::encode(&feed);
     world.store.write(vec![bulkhead_replica::Mutation::Put { family, key, value }]);
     put_small(&mut world, bucket, "k", 2, 3);
     assert_eq!(read(&world, 1, next), FeedPage::Behind);

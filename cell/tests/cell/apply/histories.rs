@@ -30,7 +30,9 @@ pub enum Step {
 }
 
 pub fn step() -> impl Strategy<Value = Step> {
-    let (name, key, up) = (|| 0..NAMES.len(), || 0..KEYS.len(), || 0..2u64);
+    let name = || 0..NAMES.len();
+    let key = || 0..KEYS.len();
+    let up = || 0..2u64;
     prop_oneof![
         1 => (name(), 1..=2u64).prop_map(|(name, owner)| Step::CreateBucket { name, owner }),
         1 => name().prop_map(|name| Step::DeleteBucket { name }),
@@ -201,7 +203,9 @@ proptest! {
         steps in prop::collection::vec(step(), 1..60),
         clocks in prop::collection::vec(0..2_000u64, 60),
     ) {
-        let (mut world, mut twin, mut model) = (World::new(), World::new(), Model::default());
+        let mut world = World::new();
+        let mut twin = World::new();
+        let mut model = Model::default();
         for (at, step) in steps.iter().enumerate() {
             let (command, expected) = model.take(&mut world, step);
             let time = Timestamp(START.0 + clocks[at]);

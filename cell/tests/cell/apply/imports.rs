@@ -80,7 +80,9 @@ proptest! {
         after in prop::collection::vec((changes(), prop::bool::weighted(0.2)), 1..60),
         upgraded_at in 0..60_usize,
     ) {
-        let (mut world, mut model, mut other) = (World::new(), Model::default(), target());
+        let mut world = World::new();
+        let mut model = Model::default();
+        let mut other = target();
         world.must(create(1, key(1, "root")));
         let mut play = |world: &mut World, (step, then): &(Step, Option<_>)| {
             let (mut command, _) = model.take(world, step);
@@ -108,7 +110,8 @@ proptest! {
 
 #[test]
 fn an_import_takes_no_rows_of_others_and_leaves_out_no_step() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     Copier::begin(&mut world, &mut other, 1, None);
     let import = |step, family: Family, key: Vec<u8>| {
         let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
@@ -155,7 +158,8 @@ fn furnish(world: &mut World) {
     let settings = Settings { buckets: Some(20), version: 4, ..Settings::default() };
     world.must(Command::PutSettings { account: account(1), settings });
     world.bucket("empty", 1);
-    let (plain, locked) = (world.bucket("plain", 1), world.bucket("locked", 1));
+    let plain = world.bucket("plain", 1);
+    let locked = world.bucket("locked", 1);
     let cors = CorsRule { origins: vec!["*".into()], methods: vec!["GET".into()], ..CorsRule::default() };
     for (bucket, change) in [
         (plain, BucketChange::Tags(vec![("t".into(), "v".into())])),
@@ -176,7 +180,8 @@ fn furnish(world: &mut World) {
     let retention = Some(Retention::new(RetentionMode::Compliance, Timestamp(START.0 + 1_000_000)));
     let marks = Marks { tags: vec![("t".into(), "v".into())], retention, legal_hold: true, ..Marks::default() };
     for n in 0..EACH {
-        let (key, tag) = (format!("{:x}/{n}", n % 16), u8::try_from(n % 250).expect("small"));
+        let key = format!("{:x}/{n}", n % 16);
+        let tag = u8::try_from(n % 250).expect("small");
         let object = if n % 2 == 0 { world.small(plain, &key, tag, 9) } else { world.large(plain, &key, tag, 9) };
         world.must(Command::PutObject(object));
         put_small(world, locked, &key, tag, 5);
@@ -198,7 +203,8 @@ fn furnish(world: &mut World) {
 
 #[test]
 fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     furnish(&mut world);
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
     let plain = world.view().bucket("plain").expect("memory").expect("furnished").id;
@@ -228,8 +234,10 @@ fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
 
 #[test]
 fn an_account_takes_one_wrapped_key_along_and_its_objects_unopened() {
-    let (mut world, mut other) = (World::new(), target());
-    let (bucket, secret) = (world.bucket("one", 1), Secret::new([1; 32]));
+    let mut world = World::new();
+    let mut other = target();
+    let bucket = world.bucket("one", 1);
+    let secret = Secret::new([1; 32]);
     world.must(create(1, key(1, "ours")));
     let put = world.small(bucket, "k", 1, 5);
     let cipher = |blob| BlobCipher::new(&secret, blob);

@@ -58,7 +58,8 @@ proptest! {
         lives.insert("one", vec![(began, before)]);
         for (claim, (bucket, key, len, wait, what)) in (2..).zip(steps) {
             world.time.0 += wait;
-            let ((name, owner), text) = (BUCKETS[bucket], format!("k{key}"));
+            let (name, owner) = BUCKETS[bucket];
+            let text = format!("k{key}");
             let id = match world.view().bucket(name).expect("memory") {
                 Some(found) => found.id,
                 None => match world.must(create_bucket(name, owner, claim)) {
@@ -89,7 +90,8 @@ proptest! {
         world.time.0 += 3 * HOUR_MS;
         world.must(Command::Tick { after: 0 });
 
-        let (start, end) = (Hour::of(Timestamp(began)), Hour(Hour::of(world.time).0 + 1));
+        let start = Hour::of(Timestamp(began));
+        let end = Hour(Hour::of(world.time).0 + 1);
         let hours: Vec<_> = (start.0..=end.0).map(Hour).collect();
         let days: Vec<_> = hours.iter().copied().step_by(usize::try_from(DAY).expect("small")).chain([end]).collect();
         for bounds in [hours, days, vec![start, end]] {
@@ -98,7 +100,8 @@ proptest! {
                 // A bucket that was deleted and made again is another one of the same name.
                 let same: Vec<_> = used.iter().filter(|used| used.bucket.as_deref() == Some(name)).collect();
                 for (at, bounds) in bounds.windows(2).enumerate() {
-                    let (from, to) = (bounds[0].begins().0, bounds[1].begins().0.min(world.time.0));
+                    let from = bounds[0].begins().0;
+                    let to = bounds[1].begins().0.min(world.time.0);
                     let expected = area(life, from, to) / u128::from(HOUR_MS);
                     let counted: u64 = same.iter().map(|used| used.periods[at].byte_hours).sum();
                     // Each bucket's sum is rounded down.

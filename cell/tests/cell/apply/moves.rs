@@ -73,7 +73,9 @@ impl Copier {
         let reusable = self.may_share.then(|| Reusable::new(account(1), [].into()));
         let translated = translate::page(&to.store, found.parcel, fresh, reusable).expect("a whole page");
         self.brought += translated.wanted.len();
-        let (began, step, page) = (self.began, known.step + 1, Box::new(translated.page));
+        let began = self.began;
+        let step = known.step + 1;
+        let page = Box::new(translated.page);
         let import = if self.may_share {
             MoveCommand::ImportShared { account: account(1), began, step, page }
         } else {
@@ -123,7 +125,8 @@ fn source() -> World {
 
 #[test]
 fn a_fenced_account_and_a_copy_are_changed_by_nobody() {
-    let (mut world, mut other) = (source(), target());
+    let mut world = source();
+    let mut other = target();
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
     world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
     let moved = Err(Refusal::Moved { current: NOT_SERVED });
@@ -148,11 +151,13 @@ fn a_fenced_account_and_a_copy_are_changed_by_nobody() {
 
 #[test]
 fn a_move_back_brings_only_the_bytes_that_were_written_meanwhile() {
-    let (mut world, mut other) = (source(), target());
+    let mut world = source();
+    let mut other = target();
     assert_eq!(Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other), 10);
     // The objects that become old versions or get tags keep their bytes.
     put(&mut other, "one", "0");
-    let (bucket, change) = (bucket_id(&other, "one"), ObjectChange::Tags(vec![("t".into(), "v".into())]));
+    let bucket = bucket_id(&other, "one");
+    let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
     other.must(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
     other.must(delete(bucket, &["2"]));
     assert_eq!(Copier::begin(&mut other, &mut world, 2, Some(Epoch(1))).finish(&mut other, &mut world), 1);
@@ -161,7 +166,8 @@ fn a_move_back_brings_only_the_bytes_that_were_written_meanwhile() {
 
 #[test]
 fn a_discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
-    let (mut world, mut other) = (source(), target());
+    let mut world = source();
+    let mut other = target();
     Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other);
     world.must(order(Order::Discard { began: Epoch(1) }, 0));
     (0..10).for_each(|_| drop(world.must(Command::Move(MoveCommand::Sweep))));
@@ -175,7 +181,8 @@ fn a_discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
 
 #[test]
 fn a_claim_from_before_the_move_creates_no_bucket_and_a_copy_holds_no_name() {
-    let (mut world, mut other) = (source(), target());
+    let mut world = source();
+    let mut other = target();
     Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other);
     assert_eq!(other.refused(create_bucket("two", 1, 10)), Refusal::ClaimFenced);
     other.must(create_bucket("two", 1, 11));

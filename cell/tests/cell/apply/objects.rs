@@ -206,7 +206,8 @@ fn what_is_larger_than_any_request_may_be_is_refused_by_apply_itself() {
     let last = world.part(bucket, "u", upload(1), PART_NUMBER_MAX, 1, 5);
     world.must(last);
     let keys = vec!["k"; DELETE_COMMAND_KEYS_MAX + 1];
-    let (count, max) = (DELETE_COMMAND_KEYS_MAX as u64 + 1, DELETE_COMMAND_KEYS_MAX as u64);
+    let count = DELETE_COMMAND_KEYS_MAX as u64 + 1;
+    let max = DELETE_COMMAND_KEYS_MAX as u64;
     assert_eq!(world.refused(delete(bucket, &keys)), Refusal::TooManyDeletes { keys: count, max });
     world.must(delete(bucket, &keys[1..]));
     audit::audit(&world.store);

@@ -56,7 +56,8 @@ fn run(world: &mut World, command: QueueCommand) -> Done {
 
 fn send(tag: u8, delay_seconds: Option<u32>) -> Command {
     let messages = vec![NewMessage { id: MessageId([tag; 16]), delay_seconds, sealed: vec![tag; 100].into() }];
-    let (to, key) = (Destination::Queue("work".into()), key(1, "root").id);
+    let to = Destination::Queue("work".into());
+    let key = key(1, "root").id;
     Command::Queue(account(1), QueueCommand::Send { to, created: START, key, messages })
 }
 
@@ -103,12 +104,14 @@ fn stored(world: &World) -> Vec<u8> {
         messages.iter().map(entry).collect::<BTreeSet<_>>(),
         schedule.into_iter().map(|(key, ())| key).collect()
     );
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (account, id, backlog) in read::backlogs(&world.store, None, 100).expect("memory") {
         let head = keys::queues::schedule_at(account, id, backlog.head);
         let reachable = messages.iter().filter(|row| row.1.place.queue == id && entry(row) >= head);
         assert_eq!(backlog.messages, reachable.count() as u64);
-        (count, bytes) = (count + backlog.messages, bytes + backlog.bytes);
+        count = count + backlog.messages;
+        bytes = bytes + backlog.bytes;
     }
     let totals = keys::queues::totals(account(1)).get(&world.store).expect("memory").unwrap_or_default();
     let cell = keys::meta::cell().get(&world.store).expect("memory").expect("a state");
@@ -219,7 +222,8 @@ fn a_cell_that_others_have_filled_still_accepts_an_accounts_guaranteed_share() {
 
 #[test]
 fn a_new_copy_has_no_messages_of_the_one_that_it_replaces() {
-    let (mut world, mut other) = (world(), target());
+    let mut world = world();
+    let mut other = target();
     world.must(send(1, None));
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
     assert_eq!(other.refused(send(2, None)), Refusal::Moved { current: NOT_SERVED });
@@ -232,12 +236,15 @@ fn a_new_copy_has_no_messages_of_the_one_that_it_replaces() {
 
 #[test]
 fn restored_messages_get_a_whole_retention_period() {
-    let (mut world, mut other) = (world(), target());
+    let mut world = world();
+    let mut other = target();
     world.must(send(1, None));
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
     pass(&mut other, 30 * DAY);
     let terms = Terms { follower: String::new(), claims: ClaimId(0), served_from: 0 };
-    let (account, began, epoch) = (account(1), Epoch(1), Epoch(2));
+    let account = account(1);
+    let began = Epoch(1);
+    let epoch = Epoch(2);
     other.must(Command::Rewind(RewindCommand::Activate { account, began, epoch, terms, day_ms: DAY * 1000 }));
     for (seconds, left) in [(4 * DAY - 1, 1), (1, 0)] {
         pass(&mut other, seconds);
@@ -248,11 +255,13 @@ fn restored_messages_get_a_whole_retention_period() {
 
 #[test]
 fn a_busy_queue_does_not_keep_large_messages_from_being_copied() {
-    let (mut world, mut other) = (world(), target());
+    let mut world = world();
+    let mut other = target();
     for tag in 0..3 {
         let sealed = vec![tag; 256 << 10].into();
         let messages = vec![NewMessage { id: MessageId([tag; 16]), delay_seconds: None, sealed }];
-        let (to, key) = (Destination::Queue("work".into()), key(1, "root").id);
+        let to = Destination::Queue("work".into());
+        let key = key(1, "root").id;
         run(&mut world, QueueCommand::Send { to, created: START, key, messages });
     }
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
@@ -267,7 +276,8 @@ fn a_busy_queue_does_not_keep_large_messages_from_being_copied() {
 
 #[test]
 fn a_standby_that_is_behind_has_the_queue_of_every_message() {
-    let (mut world, mut other) = (world(), target());
+    let mut world = world();
+    let mut other = target();
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
     copier.catch_up(&world, &mut other);
     world.must(send(1, None));
@@ -286,7 +296,9 @@ fn a_standby_that_is_behind_has_the_queue_of_every_message() {
 proptest! {
     #[test]
     fn a_queue_and_its_copy_have_exactly_the_messages_that_were_not_deleted(steps in prop::collection::vec((0..7_u8, 0..40_u32), 1..80)) {
-        let (mut world, mut other, mut expected) = (world(), target(), Vec::new());
+        let mut world = world();
+        let mut other = target();
+        let mut expected = Vec::new();
         let mut copier = Copier::begin(&mut world, &mut other, 1, None);
         for (tag, (step, seconds)) in (0..).zip(steps) {
             let name = if seconds % 4 == 0 { "dead" } else { "work" };

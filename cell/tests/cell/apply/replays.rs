@@ -149,7 +149,8 @@ fn large_cell() -> Capacity {
 /// A thousandth of the writes, into a thousandth of the table. `make write-rate` applies all of them.
 #[test]
 fn the_declared_writes_are_accepted_for_twenty_minutes() {
-    let (mut world, max) = (World::with(large_cell()), large_cell().outcomes_max());
+    let mut world = World::with(large_cell());
+    let max = large_cell().outcomes_max();
     set_recorded(&mut world, max - max / 1_000);
     let per_tick = 20 * 61;
     for request in 1..=20 * per_tick {
@@ -167,7 +168,8 @@ fn the_declared_writes_are_accepted_for_twenty_minutes() {
 fn a_cell_with_older_builds_keeps_their_limit_of_outcomes() {
     let mut world = World::with(large_cell());
     set_recorded(&mut world, REPLAYS_MAX);
-    let (request, command) = (Some(RequestId(1)), Command::OutboxDone { sequence: 1 });
+    let request = Some(RequestId(1));
+    let command = Command::OutboxDone { sequence: 1 };
     let command = format::encode(&Envelope { time: START, request, routed: None, cause: None, command });
     let outcome_at = |version| {
         let applied = world.index.apply_at_version(version, &world.store, &command).expect("memory");

@@ -30,8 +30,12 @@ impl Destination {
     /// Delivers the version with these marks, and returns those of the replica.
     fn receive(&mut self, marks: Marks) -> Marks {
         let PutObject { len, etag, headers, layout, body, .. } = self.world.small(self.bucket, "k", 1, 5);
-        let (modified, version) = (START, Some(Version { id: VersionId::new(START, 1), is_null: false }));
-        let (checksum, parts, encryption, replication) = (None, Vec::new(), None, None);
+        let modified = START;
+        let version = Some(Version { id: VersionId::new(START, 1), is_null: false });
+        let checksum = None;
+        let parts = Vec::new();
+        let encryption = None;
+        let replication = None;
         let object = Object {
             len,
             etag,

@@ -29,8 +29,9 @@ pub(super) fn replicated(world: &mut World) -> BucketId {
 pub(super) fn waiting(world: &World) -> [Vec<String>; 2] {
     let bucket = bucket_id(world, "one");
     [false, true].map(|has_failed| {
-        let (prefix, mut cursor, mut found) =
-            (queues::queue(bucket, has_failed), world.store.cursor(keys::replays::FAMILY), Vec::new());
+        let prefix = queues::queue(bucket, has_failed);
+        let mut cursor = world.store.cursor(keys::replays::FAMILY);
+        let mut found = Vec::new();
         cursor.seek(&prefix).expect("memory");
         while let Some((place, _)) = keys::within(&*cursor, &prefix) {
             found.push(queues::version(place).expect("its own key").0);
@@ -42,7 +43,8 @@ pub(super) fn waiting(world: &World) -> [Vec<String>; 2] {
 
 #[test]
 fn a_version_waits_until_it_is_settled_as_it_is_now_wherever_its_account_goes() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     let bucket = replicated(&mut world);
     let mut put = |key| {
         let put = world.small(bucket, key, 1, 5);
@@ -73,9 +75,13 @@ fn replicas_take_their_places_by_their_ids_in_any_order_and_only_once() {
         let bucket = replicated(&mut world);
         for number in arrivals {
             let PutObject { len, etag, headers, layout, body, .. } = world.small(bucket, "a", 1, 5);
-            let (version, modified) = (Some(Version { id: id(number), is_null: false }), id(number).written());
-            let (checksum, parts, marks, encryption, replication) =
-                (None, Vec::new(), Marks::default(), None, Some(Status::Pending));
+            let version = Some(Version { id: id(number), is_null: false });
+            let modified = id(number).written();
+            let checksum = None;
+            let parts = Vec::new();
+            let marks = Marks::default();
+            let encryption = None;
+            let replication = Some(Status::Pending);
             let object = Object {
                 len,
                 etag,

@@ -40,7 +40,8 @@ pub(super) fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) 
         abort_uploads_days: None,
         transitions: Vec::new(),
     };
-    let (rules, minimum) = (prefixes.iter().map(rule).collect(), TransitionMinimum::All128K);
+    let rules = prefixes.iter().map(rule).collect();
+    let minimum = TransitionMinimum::All128K;
     world.must(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
 }
 
@@ -50,7 +51,8 @@ fn paused(world: &World, name: &str) -> Vec<String> {
 
 /// Whether the bucket's present rules delete this object when a pass finds it due.
 pub(super) fn expires(world: &mut World, name: &str, key: &str) -> bool {
-    let (bucket, view) = (bucket_id(world, name), world.view());
+    let bucket = bucket_id(world, name);
+    let view = world.view();
     let revision = view.lifecycle(bucket).expect("memory").expect("it has rules").revision;
     let version = view.object(bucket, key).expect("memory").expect("it exists").version().id;
     let items = vec![Expired::Current { key: key.into(), version }];
@@ -76,7 +78,8 @@ fn deletion_date(world: &World, n: u8) -> Timestamp {
 #[test]
 fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
     let mut world = logged(World::new());
-    let (bucket, deleted) = (world.bucket("one", 1), world.bucket("deleted", 1));
+    let bucket = world.bucket("one", 1);
+    let deleted = world.bucket("deleted", 1);
     set_rules(&mut world, bucket, &["kept", "removed"]);
     set_rules(&mut world, deleted, &["all"]);
     for key in ["kept", "removed"] {
@@ -104,7 +107,8 @@ fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
 fn a_rewind_restarts_key_deletions_and_makes_none_earlier() {
     let mut world = logged(World::new());
     let then = moment(&mut world);
-    let (soon, late) = (then.plus(DAY), then.plus(30 * DAY));
+    let soon = then.plus(DAY);
+    let late = then.plus(30 * DAY);
     schedule_deletion(&mut world, 1, soon);
     schedule_deletion(&mut world, 2, late);
     let revision = world.view().identities_revision(account(1)).expect("memory");
@@ -118,7 +122,8 @@ fn a_rewind_restarts_key_deletions_and_makes_none_earlier() {
 
 /// A source and its complete copy, with a lifecycle rule and a key whose deletion is due by now.
 fn source_and_copy() -> (World, World) {
-    let (mut world, mut copy) = (World::new(), target());
+    let mut world = World::new();
+    let mut copy = target();
     let bucket = world.bucket("one", 1);
     set_rules(&mut world, bucket, &["k"]);
     put_small(&mut world, bucket, "k", 1, 5);
@@ -131,7 +136,9 @@ fn source_and_copy() -> (World, World) {
 #[test]
 fn an_outdated_copy_is_activated_with_paused_rules_and_restarted_key_deletions() {
     let (mut world, mut copy) = source_and_copy();
-    let (began, epoch, terms) = (Epoch(1), Epoch(2), Terms::default());
+    let began = Epoch(1);
+    let epoch = Epoch(2);
+    let terms = Terms::default();
     let activate =
         Command::Rewind(RewindCommand::Activate { account: account(1), began, epoch, terms, day_ms: DAY_MS });
     copy.must(activate.clone());

@@ -24,7 +24,8 @@ fn put(world: &mut World, bucket: BucketId, key: &str) -> VersionId {
 
 #[test]
 fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     let bucket = versioned_bucket(&mut world, "one", 1);
     let keys: Vec<_> = (0..700).map(|n| format!("k{n}")).collect();
     let first: Vec<_> = keys.iter().map(|key| put(&mut world, bucket, key)).collect();
@@ -40,7 +41,8 @@ fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
         world.must(delete(bucket, &some.iter().map(String::as_str).collect::<Vec<_>>()));
     }
 
-    let (copy, mut pages) = (other.view().bucket("one").expect("memory").expect("copied").id, 0);
+    let copy = other.view().bucket("one").expect("memory").expect("copied").id;
+    let mut pages = 0;
     while !copier.page(&world, &mut other) {
         pages += 1;
         audit::audit(&other.store);
@@ -59,7 +61,8 @@ fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
 
 #[test]
 fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     let bucket = versioned_bucket(&mut world, "one", 1);
     world.must(Command::Move(MoveCommand::Pin { account: account(1), follower: FOLLOWER.into() }));
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
@@ -67,7 +70,8 @@ fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
     copier.catch_up(&world, &mut other);
     put(&mut world, bucket, "new");
     world.must(delete(bucket, &["sent"]));
-    let (time, command) = (START.plus(FEED_KEPT * 3), Command::Tick { after: 0 });
+    let time = START.plus(FEED_KEPT * 3);
+    let command = Command::Tick { after: 0 };
     world.apply(&Envelope { time, request: None, routed: None, cause: None, command }).expect("a tick");
     world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
 
@@ -79,7 +83,8 @@ fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
 
 #[test]
 fn a_forgotten_copy_begins_again_at_its_epoch_and_a_late_order_spares_the_new_one() {
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     let bucket = versioned_bucket(&mut world, "one", 1);
     put(&mut world, bucket, "k");
     let forget = |step| Command::Move(MoveCommand::Forget { account: account(1), step });

@@ -32,7 +32,8 @@ fn deletions_leave_tombstones_once_the_control_plane_has_stored_its_notes() {
     assert_eq!(tombstones(&world, ""), [], "older builds must make the same mutations");
 
     world.must(Command::PutFleetNotes("{}".into()));
-    let (uncopied, copied) = (world.bucket("uncopied", 1), world.bucket("copied", 1));
+    let uncopied = world.bucket("uncopied", 1);
+    let copied = world.bucket("copied", 1);
     world.must(delete_bucket(uncopied, "uncopied"));
     world.must(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c3".into() }));
     world.refused(Command::DeleteAccount { account: account(1) });
@@ -56,7 +57,8 @@ fn a_cell_lists_its_copies_with_their_epochs_and_sources() {
         let [copy] = copies.as_slice() else { panic!("{copies:?}") };
         (copy.account.epoch.0, copy.kind, copy.follows.as_ref().map(ToString::to_string), copy.is_complete)
     };
-    let (mut world, mut other) = (World::new(), target());
+    let mut world = World::new();
+    let mut other = target();
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
     assert_eq!(listed(&other), (1, CopyKind::Restore, None, false), "its follower is no cell");
     other.must(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c1".into() }));

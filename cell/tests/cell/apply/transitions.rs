@@ -55,7 +55,8 @@ fn change(world: &mut World, key: &str, change: ObjectChange) {
 
 /// Plans the transition of an object, and submits it after `meanwhile`. Returns whether it was applied.
 fn transition(world: &mut World, key: &str, meanwhile: impl FnOnce(&mut World)) -> bool {
-    let (bucket, version) = (bucket_id(world, "one"), object(world, key).version().id);
+    let bucket = bucket_id(world, "one");
+    let version = object(world, key).version().id;
     let revision = world.view().lifecycle(bucket).expect("memory").expect("it has rules").revision;
     let items = vec![DueTransition { key: key.into(), version, is_current: true, class: COLD, rule: 0 }];
     meanwhile(world);
@@ -72,7 +73,8 @@ fn a_transition_changes_only_the_class_and_a_rewind_leaves_it_alone() {
     let then = moment(&mut world);
     change(&mut world, "k", ObjectChange::LegalHold(true));
     moment(&mut world);
-    let (before, undo_log) = (object(&world, "k"), size(&world, 1));
+    let before = object(&world, "k");
+    let undo_log = size(&world, 1);
     assert!(transition(&mut world, "k", |_| {}));
     assert!(!transition(&mut world, "k", |_| {}), "a retry changes nothing");
     change(&mut world, "k", ObjectChange::Restore);
@@ -103,7 +105,8 @@ fn a_transition_skips_versions_that_changed_or_wait_for_replication() {
 
 #[test]
 fn a_transition_reaches_a_copy_without_its_data_and_is_no_unsent_write() {
-    let (mut from, mut to) = (World::new(), target());
+    let mut from = World::new();
+    let mut to = target();
     let bucket = from.bucket("one", 1);
     set_rule(&mut from, bucket, Filter::default());
     // Only an encrypted blob has an identity across cells.

@@ -44,7 +44,8 @@ fn objects(view: &IndexView<MemoryStore>, bucket: BucketId) -> Objects {
 
 /// The objects, tags and policy of each bucket of account 1.
 fn buckets(world: &World) -> BTreeMap<String, (Objects, Tags, Option<String>)> {
-    let (view, all) = (world.view(), bulkhead_cell_index::copy::buckets(&world.store, account(1)).expect("memory"));
+    let view = world.view();
+    let all = bulkhead_cell_index::copy::buckets(&world.store, account(1)).expect("memory");
     let of = |id| {
         (objects(&view, id), view.bucket_tags(id).expect("memory"), view.bucket_access(id).expect("memory").policy)
     };
@@ -59,7 +60,8 @@ proptest! {
         steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
         wanted in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
-        let (mut world, mut model) = (logged(World::new()), Model::default());
+        let mut world = logged(World::new());
+        let mut model = Model::default();
         let mut moments = vec![(moment(&mut world), buckets(&world))];
         for (step, then, time_passes) in &steps {
             let (command, _) = model.take(&mut world, step);
@@ -184,13 +186,15 @@ fn an_object_that_was_below_a_delete_marker_is_not_seen_at_that_moment() {
 #[test]
 fn no_moment_is_offered_whose_records_are_gone_or_were_never_written() {
     let mut world = World::new();
-    let (bucket, theirs) = (world.bucket("b", 1), world.bucket("theirs", 2));
+    let bucket = world.bucket("b", 1);
+    let theirs = world.bucket("theirs", 2);
     let before = moment(&mut world);
     let is_refused = |world: &mut World, at| begin(world, whole(at)) == Err(Refusal::OutsideUndoLog);
     assert!(is_refused(&mut world, before), "it is switched off");
     let mut world = logged(world);
     world.must(Command::Undo(UndoCommand::SetDefault { days: 0, settings: 1 }));
-    let (first, soon) = (moment(&mut world), world.time.plus(SECOND));
+    let first = moment(&mut world);
+    let soon = world.time.plus(SECOND);
     assert!(is_refused(&mut world, before) && is_refused(&mut world, soon));
     for (bucket, times) in [(bucket, 4), (theirs, 2)] {
         for tag in 0..times {
@@ -216,7 +220,8 @@ fn no_moment_is_offered_whose_records_are_gone_or_were_never_written() {
 #[test]
 fn full_disks_take_what_they_lack_from_the_largest_log_and_then_wait_for_the_space() {
     let mut world = logged(World::new());
-    let (bucket, theirs) = (world.bucket("b", 1), world.bucket("theirs", 2));
+    let bucket = world.bucket("b", 1);
+    let theirs = world.bucket("theirs", 2);
     for (bucket, times) in [(theirs, 1), (bucket, 30)] {
         for tag in 0..=times {
             put_large(&mut world, bucket, "k", tag, MIB);
@@ -225,7 +230,8 @@ fn full_disks_take_what_they_lack_from_the_largest_log_and_then_wait_for_the_spa
     }
     // Ten steps of the job, during which no space returns.
     let shortage = |world: &mut World, bytes| {
-        let (shortage, mut limit) = (DiskShortage { bytes, delay: DAY }, None);
+        let shortage = DiskShortage { bytes, delay: DAY };
+        let mut limit = None;
         for _ in 0..10 {
             limit = undo::disk_limit(&world.store, world.time, shortage, limit).expect("memory");
             forget(world, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));

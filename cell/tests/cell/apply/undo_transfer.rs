@@ -114,7 +114,8 @@ impl<'w> Move<'w> {
 
 /// A source with an account key, and a target that has only kept undo logs since a day later.
 fn cells() -> (World, World) {
-    let (mut world, mut other) = (logged(World::new()), target());
+    let mut world = logged(World::new());
+    let mut other = target();
     world.must(create(1, key(1, "root")));
     other.time = START.plus(DAY);
     (world, logged(other))
@@ -130,7 +131,8 @@ type Portable = (Object, Vec<BlobId>, Option<Bytes>);
 /// Account 1's objects at a moment, by bucket and key.
 fn past(world: &World, at: Timestamp) -> BTreeMap<(String, String), Portable> {
     assert_eq!(undo::refuses(&world.store, account(1), at, world.time).expect("memory"), None);
-    let (mut found, mut from) = (BTreeMap::new(), String::new());
+    let mut found = BTreeMap::new();
+    let mut from = String::new();
     while let Some(name) = rewind::next_bucket(&world.store, account(1), &from).expect("memory") {
         let [_, now] = rewind::bucket(&world.store, account(1), &name, at).expect("memory");
         let bucket = PastBucket { account: account(1), name: name.clone(), id: now.map(|now| now.id), at };
@@ -172,8 +174,10 @@ proptest! {
         steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), 0..4_u8), 1..60),
         wanted in any::<prop::sample::Index>(),
     ) {
-        let ((mut world, mut other), mut model) = (cells(), Model::default());
-        let (mut moving, mut moments) = (Move::begin(&mut world, &mut other, 1), vec![START]);
+        let (mut world, mut other) = cells();
+        let mut model = Model::default();
+        let mut moving = Move::begin(&mut world, &mut other, 1);
+        let mut moments = vec![START];
         for (step, then, next) in &steps {
             let (mut command, _) = model.take(moving.from, step);
             encrypt_some(&mut command);
@@ -246,7 +250,8 @@ fn overwritten() -> (World, World, Timestamp) {
 #[test]
 fn a_deleted_bucket_keeps_its_history_after_a_move_back_to_a_cell_where_another_account_took_its_name() {
     let (mut world, mut other, good) = overwritten();
-    let (expected, bucket) = (past(&world, good), bucket_id(&world, "b"));
+    let expected = past(&world, good);
+    let bucket = bucket_id(&world, "b");
     world.must(delete(bucket, &["k"]));
     world.must(delete_bucket(bucket, "b"));
     world.must(create_bucket("b", 2, 500));

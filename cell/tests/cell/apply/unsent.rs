@@ -50,7 +50,8 @@ pub(super) fn keep(
     object: &Object,
     failed_over: Option<Timestamp>,
 ) -> Command {
-    let (version, modified) = (object.version(), object.modified);
+    let version = object.version();
+    let modified = object.modified;
     let origin = Origin { version, modified, failed_over, has_lost_key: false, replica: None };
     let id = Kept { bucket: bucket.into(), key: key.into(), origin }.id();
     for _ in 0..2 {
@@ -69,7 +70,8 @@ fn compliance(until: Timestamp) -> Marks {
 
 /// The keys of the versions that `home` lacks.
 fn lacking(old: &World, home: &World, from: Search) -> Vec<String> {
-    let (mut next, mut keys) = (Some(from), Vec::new());
+    let mut next = Some(from);
+    let mut keys = Vec::new();
     while let Some(from) = next {
         let page = search::candidates(&old.view(), account(1), from, None).expect("it is fenced");
         let found = search::lacking(&home.view(), account(1), page.found).expect("it is served");
@@ -83,7 +85,8 @@ fn lacking(old: &World, home: &World, from: Search) -> Vec<String> {
 
 #[test]
 fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
-    let (mut old, mut home) = (World::new(), target());
+    let mut old = World::new();
+    let mut home = target();
     let bucket = locked_bucket(&mut old, "one", 1);
     for key in ["held", "removed", "sent"] {
         write(&mut old, bucket, key, 1);
@@ -120,12 +123,15 @@ fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
 
 #[test]
 fn a_merged_version_takes_its_place_in_the_history_with_its_locks_whatever_the_quota() {
-    let (mut old, mut home) = (World::new(), World::new());
-    let (first, bucket) = (locked_bucket(&mut old, "one", 1), locked_bucket(&mut home, "one", 1));
+    let mut old = World::new();
+    let mut home = World::new();
+    let first = locked_bucket(&mut old, "one", 1);
+    let bucket = locked_bucket(&mut home, "one", 1);
     let marks = Marks { legal_hold: true, tags: vec![("t".into(), "v".into())], ..compliance(START.plus(DAY)) };
     let [alone, older] = ["alone", "both"].map(|key| Object { marks: marks.clone(), ..write(&mut old, first, key, 1) });
     home.time = old.time;
-    let (newer, weak) = (write(&mut home, bucket, "both", 2), write(&mut home, bucket, "weak", 3));
+    let newer = write(&mut home, bucket, "both", 2);
+    let weak = write(&mut home, bucket, "weak", 3);
     let settings = Settings { bytes: Some(1), version: 1, ..Settings::default() };
     home.must(Command::PutSettings { account: account(1), settings });
 
@@ -148,8 +154,10 @@ fn a_merged_version_takes_its_place_in_the_history_with_its_locks_whatever_the_q
 
 #[test]
 fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_accounts_own_bucket() {
-    let (mut old, mut home) = (World::new(), World::new());
-    let (first, bucket) = (old.bucket("one", 1), home.bucket("one", 1));
+    let mut old = World::new();
+    let mut home = World::new();
+    let first = old.bucket("one", 1);
+    let bucket = home.bucket("one", 1);
     home.bucket("taken", 2);
     write(&mut home, bucket, "before", 1);
     let failed_over = Some(home.time.plus(SECOND));
@@ -183,11 +191,13 @@ fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_acco
 
 #[test]
 fn a_kept_version_is_hidden_and_expires_once_confirmed_unless_it_is_locked() {
-    let (mut old, mut home) = (World::new(), World::new());
+    let mut old = World::new();
+    let mut home = World::new();
     let first = locked_bucket(&mut old, "one", 1);
     let object = write(&mut old, first, "k", 1);
     home.time = old.time.plus(100 * DAY);
-    let (kept_at, held) = (home.time, Marks { legal_hold: true, ..Marks::default() });
+    let kept_at = home.time;
+    let held = Marks { legal_hold: true, ..Marks::default() };
     let ids = [("free", Marks::default()), ("locked", compliance(kept_at.plus(40 * DAY))), ("held", held)].map(
         |(key, marks)| match keep(&mut home, ("one", key), &Object { marks, ..object.clone() }, None) {
             Command::Replica(ReplicationCommand::MergeUnsent { id, .. }) => id,
@@ -208,7 +218,9 @@ fn a_kept_version_is_hidden_and_expires_once_confirmed_unless_it_is_locked() {
     let stored = current(&home, bucket, &ids[0]).expect("it is kept");
     let due = rules.expiry(&Subject { key: &ids[0], len: 9, tags: &[] }, stored.modified, Day::default());
     assert!(due.is_some_and(|(at, _)| (kept_at.plus(30 * DAY)..=kept_at.plus(31 * DAY)).contains(&at)));
-    let (freed, gone, locked) = (ExpiredItem::Done { freed: 9 }, ExpiredItem::Changed, ExpiredItem::Locked);
+    let freed = ExpiredItem::Done { freed: 9 };
+    let gone = ExpiredItem::Changed;
+    let locked = ExpiredItem::Locked;
     for (days, expected) in [(31, [freed, locked, locked]), (41, [gone, freed, locked])] {
         home.time = kept_at.plus(days * DAY);
         let items = ids.iter().map(|key| Expired::Current { key: key.clone(), version: stored.version().id }).collect();

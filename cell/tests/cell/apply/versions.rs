@@ -303,7 +303,8 @@ fn a_rule_deletes_only_what_it_was_applied_to_and_nothing_once_it_is_withdrawn()
     let (mut world, bucket) = versioned();
     world.must(rules(bucket, 1));
     let version = put(&mut world, bucket, "k", 1).expect("an id");
-    let (key, other) = ("k".to_owned(), VersionId(version.0 + 1));
+    let key = "k".to_owned();
+    let other = VersionId(version.0 + 1);
     let current = |version| Expired::Current { key: key.clone(), version };
     assert_eq!(expire(&mut world, bucket, 1, current(other)), ExpiredItem::Changed);
     assert_eq!(expire(&mut world, bucket, 2, current(version)), ExpiredItem::Changed, "other rules");
@@ -342,7 +343,8 @@ fn a_client_that_deletes_page_by_page_sees_every_version() {
     for tag in 1..=7 {
         put(&mut world, bucket, "k", tag);
     }
-    let (mut marker, mut deletions) = (None, 0);
+    let mut marker = None;
+    let mut deletions = 0;
     loop {
         let query = VersionsQuery {
             key_marker: marker.is_some().then_some("k"),

@@ -141,7 +141,8 @@ impl Model {
         }
         world.must(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
         self.has_lock = true;
-        let (name, until) = (self.name(key, at), world.time.0 + LOCK_MS);
+        let name = self.name(key, at);
+        let until = world.time.0 + LOCK_MS;
         let retention = Some(Retention { mode: RetentionMode::Compliance, until: Timestamp(until) });
         let change = ObjectChange::Retention { retention, bypass: false };
         let command = Command::ChangeObject { bucket, key: KEYS[key].into(), version: Some(name), change };
@@ -155,7 +156,8 @@ impl Model {
     }
 
     fn compare(&self, world: &World, bucket: BucketId) -> Result<(), TestCaseError> {
-        let (mut listed, mut marker) = (Vec::new(), None);
+        let mut listed = Vec::new();
+        let mut marker = None;
         loop {
             let (key_marker, version_marker) = marker.clone().unzip();
             let query = VersionsQuery {
@@ -196,7 +198,8 @@ proptest! {
     #[test]
     fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step(), 1..40)) {
         let mut world = World::new();
-        let (bucket, mut model) = (world.bucket("b", 1), Model::default());
+        let bucket = world.bucket("b", 1);
+        let mut model = Model::default();
         for step in &steps {
             model.take(&mut world, bucket, step)?;
             model.compare(&world, bucket)?;

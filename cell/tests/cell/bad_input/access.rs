@@ -91,7 +91,8 @@ async fn everyone(client: &Client) {
 /// ACLs count once they are switched on, and only as far as public access is not blocked.
 async fn acls(client: &Client) {
     let public = |ask: Ask| ask.header("x-amz-acl", "public-read");
-    let (put, own) = (ask("PUT", "/listed").body("hello"), ask("PUT", "/page?acl").header("x-amz-acl", "private"));
+    let put = ask("PUT", "/listed").body("hello");
+    let own = ask("PUT", "/page?acl").header("x-amz-acl", "private");
     assert_eq!(client.send(ask("DELETE", "?policy")).await.status, 204);
     expect(&client.send(public(put.clone())).await, 400, "AccessControlListNotSupported");
     expect(&client.send(public(ask("PUT", "?acl"))).await, 400, "AccessControlListNotSupported");

@@ -21,7 +21,8 @@ struct Disk(PathBuf);
 
 impl Disk {
     fn mount(dir: &Path, bytes: u64) -> Option<Self> {
-        let (image, point) = (dir.join("image"), dir.join("disk"));
+        let image = dir.join("image");
+        let point = dir.join("disk");
         // Sparse: the file takes only as much space as is written to it.
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("a file");
         std::fs::create_dir(&point).expect("a directory");
@@ -42,7 +43,8 @@ impl Disk {
     /// Uses up all free space.
     fn fill(&self) {
         let file = File::create(self.0.join("filler")).expect("a name takes no space");
-        let (mut at, mut step) = (0, 1 << 30);
+        let mut at = 0;
+        let mut step = 1 << 30;
         while step >= 4096 {
             match fallocate(&file, FallocateFlags::empty(), at, step) {
                 Ok(()) => at += step,

@@ -77,7 +77,8 @@ async fn nothing_is_there(admin: &Client) {
 
 /// They can be read and attached, and not changed.
 async fn policies_of_aws(admin: &Client) {
-    let (aws, user) = (("PolicyArn", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"), ("UserName", "auditor"));
+    let aws = ("PolicyArn", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess");
+    let user = ("UserName", "auditor");
     ok(iam(admin, "CreateUser", &[user]).await);
     ok(iam(admin, "AttachUserPolicy", &[user, aws]).await);
     let auditor = as_user(admin, user.1).await;

@@ -106,7 +106,8 @@ async fn whoever_begins_an_upload_may_abort_it(root: &Client, bob: &Client) {
         let begun = ok(client.send(Ask::new("POST", "/team/bob/large?uploads")).await);
         format!("/team/bob/large?uploadId={}", begun.element("UploadId").expect("an upload"))
     };
-    let (own, other) = (begin(bob).await, begin(root).await);
+    let own = begin(bob).await;
+    let other = begin(root).await;
     expect(&bob.send(Ask::new("GET", &other)).await, 403, "AccessDenied");
     expect(&bob.send(Ask::new("DELETE", &other)).await, 403, "AccessDenied");
     ok(bob.send(Ask::new("GET", &own)).await);

@@ -124,7 +124,8 @@ async fn the_life_of_a_key(root: &Client) {
 }
 
 async fn aliases(root: &Client) {
-    let (first, second) = (create(root, json!({})).await, create(root, json!({})).await);
+    let first = create(root, json!({})).await;
+    let second = create(root, json!({})).await;
     let alias = |name: &str, key: &str| json!({ "AliasName": name, "TargetKeyId": key });
     ok(kms(root, "CreateAlias", alias("alias/a", &first)).await);
     refused(kms(root, "CreateAlias", alias("alias/a", &second)).await, "AlreadyExists", "alias/a");
@@ -180,7 +181,8 @@ async fn rotation_and_tags(root: &Client) {
 async fn the_managed_key_is_shown_and_never_changed(root: &Client) {
     let managed = describe(root, "alias/aws/s3").await;
     assert_eq!(managed["KeyManager"], "AWS");
-    let (id, key) = (&managed["KeyId"], json!({ "KeyId": managed["Arn"] }));
+    let id = &managed["KeyId"];
+    let key = json!({ "KeyId": managed["Arn"] });
     assert_eq!(ok(kms(root, "ListAliases", key.clone()).await)["Aliases"][0]["AliasName"], "alias/aws/s3");
     assert!(ok(kms(root, "GetKeyPolicy", key.clone()).await)["Policy"].is_string());
     for (action, parameters) in [
@@ -262,7 +264,8 @@ async fn a_repeated_request_has_the_same_answer(root: &Client) {
 }
 
 async fn users_need_the_policy_of_the_key(root: &Client) {
-    let (open, other) = (create(root, json!({})).await, create(root, json!({})).await);
+    let open = create(root, json!({})).await;
+    let other = create(root, json!({})).await;
     let alias = format!("arn:aws:kms:eu-test-1:{ACCOUNT}:alias/ann");
     let ann = user(root, "ann", json!({ "Effect": "Allow", "Action": "kms:*", "Resource": [open, alias] })).await;
     let key = |arn: &str| json!({ "KeyId": arn });

@@ -49,7 +49,8 @@ fn may(actions: Value) -> Value {
 }
 
 async fn objects_follow_the_state_of_their_key(root: &Client) {
-    let (arn, next) = (create(root, json!({})).await, create(root, json!({})).await);
+    let arn = create(root, json!({})).await;
+    let next = create(root, json!({})).await;
     let key = json!({ "KeyId": arn });
     ok(kms(root, "CreateAlias", json!({ "AliasName": "alias/sealed", "TargetKeyId": arn })).await);
     stores(root, put("first", "alias/sealed")).await;

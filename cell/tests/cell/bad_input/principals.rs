@@ -42,7 +42,8 @@ async fn a_new_user_of_the_same_name_is_another(root: &Client, account: &str) {
     let id = ok(iam(root, "CreateUser", &name).await).element("UserId").expect("a user has an id");
     let carl = as_user(root, "carl").await;
     let arn = format!("arn:aws:iam::{account}:user/carl");
-    let (get, read_policy) = (Ask::new("GET", "/names/a"), Ask::new("GET", "/names?policy"));
+    let get = Ask::new("GET", "/names/a");
+    let read_policy = Ask::new("GET", "/names?policy");
     let allow = policy("Allow", "Principal", &arn, "");
     assert_eq!(root.send(allow.clone()).await.status, 204);
     ok(carl.send(get.clone()).await);
@@ -72,7 +73,8 @@ async fn a_new_user_of_the_same_name_is_another(root: &Client, account: &str) {
 }
 
 async fn whom_no_policy_can_name(root: &Client, account: &str) {
-    let (nobody, own) = (format!("arn:aws:iam::{account}:user/nobody"), format!("arn:aws:iam::{account}:root"));
+    let nobody = format!("arn:aws:iam::{account}:user/nobody");
+    let own = format!("arn:aws:iam::{account}:root");
     for (effect, field, who) in [
         ("Deny", "Principal", nobody.as_str()),
         ("Deny", "Principal", "AIDAAAAAAAAAAAAAAAAAA"),

@@ -31,11 +31,13 @@ pub async fn all(cluster: &Cluster) {
     assert_eq!(iam(&owner, "CreateUser", &[("UserName", "bob")]).await.status, 200);
     let policy = [("UserName", "bob"), ("PolicyName", "all"), ("PolicyDocument", ALL)];
     assert_eq!(iam(&owner, "PutUserPolicy", &policy).await.status, 200);
-    let (bob, stranger) = (as_user(&owner, "bob").await, cluster.client(0));
+    let bob = as_user(&owner, "bob").await;
+    let stranger = cluster.client(0);
     let bare = |client: &Client, target: &str| {
         format!("GET {target} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", client.address)
     };
-    let (presigned, anonymous) = (bare(&owner, &owner.presign("GET", "/left/kept", 600)), bare(&owner, "/left/kept"));
+    let presigned = bare(&owner, &owner.presign("GET", "/left/kept", 600));
+    let anonymous = bare(&owner, "/left/kept");
     for client in [&owner, &bob, &stranger] {
         assert_eq!(client.send(get()).await.status, 200);
     }

@@ -15,7 +15,9 @@ fn ask(method: &'static str, target: &str) -> Ask {
 /// Sends a request without a signature.
 async fn anonymous(client: &Client, ask: &Ask) -> Answer {
     let headers: String = ask.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let (method, target, len) = (ask.method, &ask.target, ask.body.len());
+    let method = ask.method;
+    let target = &ask.target;
+    let len = ask.body.len();
     let head =
         format!("{method} {target} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}content-length: {len}\r\n\r\n");
     client.raw(&[head.as_bytes(), &ask.body].concat()).await

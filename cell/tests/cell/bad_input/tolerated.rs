@@ -140,7 +140,8 @@ async fn checksums_of_uploads(client: &Client) {
     for number in [1, 3] {
         let part = client.send(Ask::new("PUT", &format!("{target}&partNumber={number}")).body("a")).await;
         assert_eq!((part.status, part.header("x-amz-checksum-type")), (200, None));
-        let (tag, sum) = (part.header("etag").expect("stored"), part.header("x-amz-checksum-crc32").expect("computed"));
+        let tag = part.header("etag").expect("stored");
+        let sum = part.header("x-amz-checksum-crc32").expect("computed");
         parts.push_str(&format!(
             "<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag><ChecksumCRC32>{sum}</ChecksumCRC32></Part>"
         ));

@@ -60,7 +60,8 @@ async fn versions(client: &Client) {
     expect(&client.send(ask("GET", "/k?versionId=null")).await, 404, "NoSuchVersion");
 
     let listed = ok(client.send(ask("GET", "?versions&max-keys=2")).await).text();
-    let (markers, versions) = (listed.matches("<DeleteMarker>").count(), listed.matches("<Version>").count());
+    let markers = listed.matches("<DeleteMarker>").count();
+    let versions = listed.matches("<Version>").count();
     assert_eq!((markers, versions), (1, 1), "{listed}");
     assert!(
         listed.contains("<IsTruncated>true</IsTruncated>")

@@ -74,7 +74,8 @@ async fn a_request_is_carried_out_once_through_leader_changes_restarts_and_clock
 async fn timestamps_of_a_key_never_go_back_whatever_the_clocks_do() {
     let cluster = Cluster::formed(ROOMY).await;
     let bucket = bucket(&cluster, "b").await;
-    let (mut last, mut tag) = (Timestamp(0), 0);
+    let mut last = Timestamp(0);
+    let mut tag = 0;
     for jump in [0, HOUR, 0, 2 * HOUR, HOUR, 0] {
         for node in 1..=3 {
             set_clock(&cluster, node, START.0 - HOUR + jump * node);

@@ -88,7 +88,8 @@ async fn the_name_of_a_bucket_that_was_refused_is_free_at_once() {
     cell.bucket("first").await;
     let create = |n| {
         let request = create_bucket::Request { bucket: "second".into(), location: None, changes: Vec::new() };
-        let (node, caller) = (cell.node(1), cell.caller(n));
+        let node = cell.node(1);
+        let caller = cell.caller(n);
         async move { create_bucket::run(node, &caller, request).await }
     };
     let refused = create(1).await;

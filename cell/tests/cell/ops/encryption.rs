@@ -37,9 +37,12 @@ async fn object(cell: &TestCell, key: &str) -> Object {
 
 /// Stores an object as builds from before encryption did.
 async fn put_plain(cell: &TestCell, key: &str, body: Bytes) {
-    let (node, deadline) = (cell.node(0), cell.caller(1).deadline);
+    let node = cell.node(0);
+    let deadline = cell.caller(1).deadline;
     let lease = node.index.lease_blob(deadline).await.expect("an open epoch");
-    let (blob, len, chunk_bytes) = (lease.blob(), body.len() as u64, node.cut.chunk_bytes);
+    let blob = lease.blob();
+    let len = body.len() as u64;
+    let chunk_bytes = node.cut.chunk_bytes;
     let is_inline = len < 1_000;
     for (index, chunk) in (0..).zip(body.chunks(chunk_bytes as usize)).filter(|_| !is_inline) {
         node.chunks.put(chunk_id(blob, index), account(1), body.slice_ref(chunk), deadline).await.expect("stored");
@@ -63,7 +66,8 @@ fn is_in_files(directory: &Path, marker: &[u8; 16]) -> bool {
         if path.is_dir() {
             return is_in_files(&path, marker);
         }
-        let (mut content, file) = (Vec::new(), std::fs::File::open(&path).expect("readable"));
+        let mut content = Vec::new();
+        let file = std::fs::File::open(&path).expect("readable");
         std::io::Read::read_to_end(&mut std::io::Read::take(file, 3 << 20), &mut content).expect("readable");
         content.windows(16).any(|window| window[0] == marker[0] && window == marker)
     })
@@ -86,7 +90,8 @@ async fn no_file_has_a_plain_byte_of_a_new_object() {
 async fn ranges_of_an_encrypted_object_count_plain_bytes() {
     let (cell, chunk) = started().await;
     for (len, is_declared) in [(2 * chunk, true), (2 * chunk, false), (chunk + BLOCK + 1, false), (1_000, true)] {
-        let (body, mut request) = (bytes(len), put_request("k", bytes(len)));
+        let body = bytes(len);
+        let mut request = put_request("k", bytes(len));
         request.body.len = request.body.len.filter(|_| is_declared);
         assert_eq!(put_object::run(cell.node(0), &cell.caller(1), request).await.expect("stored").len, len as u64);
         let edges = [0, 1, BLOCK - 1, BLOCK, BLOCK + 16, chunk - 1, chunk, chunk + BLOCK, len - 1];
@@ -116,7 +121,8 @@ async fn the_chunk_of_another_object_is_not_served_although_its_crcs_are_right()
         until("all copies are made", node, || node.cell.chunks.local().page(None, 10).len() == 2).await;
         node.cell.chunks.local().free(&chunks[..1]);
     }
-    let (store, deadline) = (&cell.node(0).chunks, cell.caller(1).deadline);
+    let store = &cell.node(0).chunks;
+    let deadline = cell.caller(1).deadline;
     let other = store.get(chunks[1], 0..BLOCK as u32 + 16, deadline).await.expect("stored");
     store.put(chunks[0], account(1), other, deadline).await.expect("stored");
     assert!(matches!(cell.get(0, "one").await, Err(OpError::Internal(why)) if why.contains("cannot be decrypted")));
@@ -126,7 +132,8 @@ async fn the_chunk_of_another_object_is_not_served_although_its_crcs_are_right()
 async fn the_root_key_changes_once_all_nodes_have_the_new_one() {
     let (cell, _) = started().await;
     cell.put(0, "k", bytes(100)).await.expect("stored");
-    let (old, new) = (RootKey::of_bytes(CELL_KEY, None).name, RootKey::of_bytes([0xab; 32], None).name);
+    let old = RootKey::of_bytes(CELL_KEY, None).name;
+    let new = RootKey::of_bytes([0xab; 32], None).name;
     std::fs::write(cell.directory().join("new.key"), "ab".repeat(32)).expect("writable");
     let file = |n: usize| cell.directory().join(format!("root-keys-{n}.toml"));
     let job = |n| {
@@ -186,7 +193,8 @@ async fn objects_from_before_claim_no_encryption_until_the_job_has_rewritten_the
         }
     };
     check(None).await;
-    let (mut job, mut steps) = (EncryptOldObjects::new(cell.node(0).clone()), 0);
+    let mut job = EncryptOldObjects::new(cell.node(0).clone());
+    let mut steps = 0;
     while job.advance().await.expect("encrypted").is_some() {
         steps += 1;
         assert!(steps < 10, "the pass does not end");

@@ -50,7 +50,8 @@ async fn writes_and_reads_go_on_without_the_leader() {
 
 /// The S3 API of the first node.
 fn first_door(cell: &TestCell) -> bulkhead_cell_s3::Service {
-    let (node, clock) = (NodeId(1), cell.nodes[0].env.clock.clone());
+    let node = NodeId(1);
+    let clock = cell.nodes[0].env.clock.clone();
     let limiter = Limiter::new(Arc::new(|_| Limits::none()), clock.clone());
     let gates = Protection { limiter, poison: Poison::forgetful(node, clock) };
     let identity = bulkhead_cell_s3::Identity {

@@ -172,7 +172,8 @@ impl TestCell {
 
     /// A caller with a fresh request id.
     pub fn caller(&self, n: u64) -> Caller {
-        let (request, deadline) = (RequestId(self.env.rng.u128()), self.env.clock.now() + TIMEOUT);
+        let request = RequestId(self.env.rng.u128());
+        let deadline = self.env.clock.now() + TIMEOUT;
         Caller::internal(account(n), Requester::root(account(n)), request, deadline)
     }
 
@@ -242,7 +243,8 @@ impl TestNode {
     ) -> Self {
         let env = Env::system();
         let sizes = &blueprint.sizes;
-        let (node, az) = (NodeId(n), blueprint.topology.azs[(n as usize - 1) % 3].clone());
+        let node = NodeId(n);
+        let az = blueprint.topology.azs[(n as usize - 1) % 3].clone();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let peer = listener.local_addr().expect("bound");
         let data = dir.path().join(n.to_string());

@@ -19,16 +19,21 @@ fn len(cell: &TestCell) -> usize {
 
 /// The context for the jobs of a node, without a grace period for released bytes.
 pub fn context(node: &TestNode) -> Context {
-    let (figures, cell, env) = (Arc::<Figures>::default(), &node.cell, node.env.clone());
-    let (index, chunks) = (cell.index.clone(), cell.chunks.clone());
+    let figures = Arc::<Figures>::default();
+    let cell = &node.cell;
+    let env = node.env.clone();
+    let index = cell.index.clone();
+    let chunks = cell.chunks.clone();
     let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
-    let (settings, grace) = (Live::default(), Duration::ZERO);
+    let settings = Live::default();
+    let grace = Duration::ZERO;
     Context { index, chunks, figures, tenants, settings, env, grace }
 }
 
 /// Starts census, repair and compaction on a node.
 pub fn look_after(node: &TestNode) -> Arc<Figures> {
-    let (cx, runner) = (context(node), bulkhead_cell_jobs::runner(node.cell.admission.clone(), node.env.clone()));
+    let cx = context(node);
+    let runner = bulkhead_cell_jobs::runner(node.cell.admission.clone(), node.env.clone());
     let figures = Arc::clone(&cx.figures);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
     runner.start(Compaction::new(cx.clone()));
@@ -84,7 +89,8 @@ async fn a_census_that_waits_for_repair_counts_the_missing_bytes_and_queues_last
     for node in &cell.nodes {
         until("all copies are made", node, || held(node).len() == 5).await;
     }
-    let (cx, all) = (context(&cell.nodes[0]), held(&cell.nodes[0]));
+    let cx = context(&cell.nodes[0]);
+    let all = held(&cell.nodes[0]);
     cx.chunks.local().free(&all);
     cell.nodes[1].cell.chunks.local().free(&all[3..4]);
     let mut census = Census::new(cx.clone(), TIMEOUT).with_queue_max(0);

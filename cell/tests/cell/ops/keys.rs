@@ -11,7 +11,8 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_use_of_a_key_is_recorded_once_an_hour_until_the_key_is_deleted() {
     let cell = TestCell::start().await;
-    let (node, env) = (cell.node(0), &cell.nodes[0].env);
+    let node = cell.node(0);
+    let env = &cell.nodes[0].env;
     // Until all nodes have said that they read the format, the group takes no such command.
     until("the group's format is raised", &cell.nodes[0], || node.index.replica().version() >= NEWEST).await;
     let execute = async |command| {

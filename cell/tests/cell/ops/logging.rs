@@ -16,7 +16,8 @@ async fn access_logs_are_delivered_once_whenever_the_node_crashes_and_only_to_th
     cell.bucket("bucket").await;
     let dir = tempfile::tempdir().expect("a directory");
     let open = || Arc::new(Journals::new(dir.path(), &[7; 32]));
-    let (journals, at) = (open(), Timestamp(86_400_000 + 5_000));
+    let journals = open();
+    let at = Timestamp(86_400_000 + 5_000);
     for (owner, target, key_format, line) in [
         (1, "bucket", None, "first"),
         (1, "deleted", None, "dropped"),

@@ -15,7 +15,8 @@ use bulkhead_model::Timestamp;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_rotates_and_destroys_the_keys_that_are_due() {
     let cell = TestCell::start_of(1).await;
-    let (node, owner) = (&cell.nodes[0], account(1));
+    let node = &cell.nodes[0];
+    let owner = account(1);
     node.hear().await;
     until("the cell encrypts", node, || node.cell.encrypts()).await;
     let mut keys = Vec::new();

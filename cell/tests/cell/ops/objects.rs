@@ -74,7 +74,8 @@ async fn retention_ends_after_the_cells_time_whatever_a_nodes_clock_says() {
         ..put_request("locked", bytes(10))
     };
 
-    let (caller, date) = (cell.caller(1), now.plus(hours(1)));
+    let caller = cell.caller(1);
+    let date = now.plus(hours(1));
     let first = put_object::run(cell.node(0), &caller, locked(date)).await.expect("stored");
     cell.node(1).env.clock.agree(now.plus(hours(2)));
     put_object::run(cell.node(1), &cell.caller(1), locked(date))

@@ -31,7 +31,8 @@ async fn record(cell: &TestCell, key: &str) -> Object {
 async fn deduplicating() -> TestCell {
     let cell = TestCell::start().await;
     cell.bucket("bucket").await;
-    let (node, caller) = (cell.node(0), cell.caller(1));
+    let node = cell.node(0);
+    let caller = cell.caller(1);
     let view = node.index.read(caller.deadline).await.expect("a quorum");
     let bucket = view.bucket("bucket").expect("readable").expect("the bucket exists").id;
     let command = Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } };
@@ -43,11 +44,14 @@ async fn deduplicating() -> TestCell {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_stores_its_bytes_again_if_their_pack_is_released_meanwhile() {
-    let (cell, data) = (deduplicating().await, random(4 * BATCH_BYTES as usize));
+    let cell = deduplicating().await;
+    let data = random(4 * BATCH_BYTES as usize);
     cell.put(0, "old", data.clone()).await.expect("stored");
     assert!(record(&cell, "old").await.manifest.is_some());
     // The first batches have been matched by the time that the last byte is requested.
-    let (node, caller, last) = (cell.node(0).clone(), cell.caller(1), data.slice(data.len() - 1..));
+    let node = cell.node(0).clone();
+    let caller = cell.caller(1);
+    let last = data.slice(data.len() - 1..);
     let end = stream::once(async move {
         delete_object::run(&node, &caller, delete_request("old", Condition::default())).await.expect("deleted");
         Ok(last)

@@ -106,7 +106,8 @@ async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     // Verify the snapshot before giving it its final name.
     let copy = DirectorySnapshot::open(&temporary)?;
     durable::publish(&temporary, &file).map_err(failed)?;
-    let (records, fleet) = (count(copy.rows, "record"), copy.header.fleet);
+    let records = count(copy.rows, "record");
+    let fleet = copy.header.fleet;
     let text = format!("Saved and verified a snapshot of fleet {fleet} ({records}) in {}.\n", file.display());
     Ok(Output::new(text, &copy.header))
 }

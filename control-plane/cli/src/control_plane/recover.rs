@@ -106,7 +106,8 @@ impl Recover {
             (_, false) => BootstrapMode::Join,
             (None, true) => BootstrapMode::Cells { nodes: self.node.clone() },
             (Some(file), true) => {
-                let (data, to) = (&config.data, bootstrap::copy(&config.data));
+                let data = &config.data;
+                let to = bootstrap::copy(&config.data);
                 let copied = |to: &mut dyn std::io::Write| {
                     let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
                     copied.map(drop).map_err(|why| SnapshotError::File { file: file.clone(), why })
@@ -121,7 +122,8 @@ impl Recover {
     /// Waits for the recovery to finish and prints what is blocking it.
     async fn watch(&self, settings: &Settings) -> Result<Output, CliError> {
         let clock = Clock::system();
-        let (api, deadline) = (settings.connect()?, clock.now() + Duration::from_secs(self.wait));
+        let api = settings.connect()?;
+        let deadline = clock.now() + Duration::from_secs(self.wait);
         let mut told = Vec::new();
         loop {
             let known: Result<Recovery, CliError> = api.call(recovery::SHOW).await;

@@ -55,7 +55,8 @@ impl ReplaceNode {
             (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer },
             (_, _, _) => begin_here(settings, old).await?,
         };
-        let (api, clock) = (settings.connect()?, Clock::system());
+        let api = settings.connect()?;
+        let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
         // A replacement that has removed the old node leaves an even number of voters, or has added the new one.
         let is_mistyped = |Status { nodes, leader, .. }| {
@@ -129,7 +130,8 @@ fn rename(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
     let mut config: toml::Table = toml::from_str(&text).map_err(|error| failed(error.to_string()))?;
     let number =
         |node: NodeId| i64::try_from(node.0).map(toml::Value::Integer).map_err(|error| failed(error.to_string()));
-    let (old, new) = (number(old)?, number(new)?);
+    let old = number(old)?;
+    let new = number(new)?;
     let members = config.get_mut("members").and_then(toml::Value::as_array_mut).into_iter().flatten();
     for member in members.filter_map(toml::Value::as_table_mut).filter(|member| member.get("node") == Some(&old)) {
         member.insert("node".into(), new.clone());

@@ -104,8 +104,8 @@ impl EnrolmentClient {
                 Err(_) => tokio::time::sleep(POLL_PAUSE * 5).await,
             }
         };
-        let (at, port) =
-            (self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "), ports::ENROLMENT);
+        let at = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let port = ports::ENROLMENT;
         Err(CliError::Refused(match error {
             ClientError::Refused { error, .. } => error.message,
             error @ ClientError::Untrusted(_) => format!(
@@ -170,7 +170,8 @@ pub fn credentials(home: &Home, name: &HostName) -> Result<(Secret, KeyPair), Cl
     let token = home::text(&home.token())?.filter(|token| token.starts_with(&format!("{name}.")));
     let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::token(&Rng::from_os())));
     replace(&home.token(), &token)?;
-    let (file, new) = (home.tls().key, KeyPair::generate()?.serialize_pem());
+    let file = home.tls().key;
+    let new = KeyPair::generate()?.serialize_pem();
     write_once(&file, || new)?;
     Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&file).map_err(at(&file))?)?))
 }
@@ -310,7 +311,8 @@ fn wipe(home: &Home) -> Result<(), CliError> {
     }
     system::stop_agent(home)?;
     as_owner(home, || {
-        let (nodes, disks) = (home.nodes()?, home.disks()?);
+        let nodes = home.nodes()?;
+        let disks = home.disks()?;
         let on_disks = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
         // The identity is deleted last, so that an interrupted wipe can be retried.
         let last = home.file("host.json");

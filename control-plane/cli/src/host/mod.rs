@@ -127,7 +127,8 @@ impl Command {
                 let worker = worker.then_some(WorkerRole { region: worker_region });
                 let invite = Invite { az, roles: Roles { control_plane, router }, seconds, worker };
                 let invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
-                let (line, until) = (join_line(&invited), time(invited.expires_at));
+                let line = join_line(&invited);
+                let until = time(invited.expires_at);
                 Ok(Output::new(
                     format!(
                         "Install the package on the new machine, then run this there before {until}:\n\n  {line}\n"
@@ -149,7 +150,9 @@ impl Command {
 
 fn join_line(invited: &Invited) -> String {
     let addresses: Vec<_> = invited.control_plane.iter().map(ToString::to_string).collect();
-    let (addresses, token, fingerprint) = (addresses.join(","), &invited.token.0, &invited.fingerprint);
+    let addresses = addresses.join(",");
+    let token = &invited.token.0;
+    let fingerprint = &invited.fingerprint;
     format!("sudo bulkhead host join --control-plane {addresses} --token {token} --fingerprint {fingerprint}")
 }
 
@@ -203,7 +206,8 @@ async fn until(
     wait: Wait,
     waits_for: impl Fn(&[Host]) -> Option<String>,
 ) -> Result<Vec<Host>, CliError> {
-    let (clock, mut told) = (Clock::system(), String::new());
+    let clock = Clock::system();
+    let mut told = String::new();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut display = Progress::start();
     loop {

@@ -61,7 +61,8 @@ pub struct ForClients {
 /// The certificate for S3 clients of the fleet below `data`, if it has one.
 pub fn for_clients(data: &Path) -> Option<ForClients> {
     let file = |name: &str| data.join("tls").join(name);
-    let (files, ca) = (TlsFiles { certificate: file("s3.crt"), key: file("s3.key") }, file("s3-ca.crt"));
+    let files = TlsFiles { certificate: file("s3.crt"), key: file("s3.key") };
+    let ca = file("s3-ca.crt");
     ca.is_file().then_some(ForClients { files, ca })
 }
 

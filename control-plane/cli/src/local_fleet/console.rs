@@ -128,7 +128,8 @@ async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error 
     let Credentials { access_key_id, secret_access_key } =
         env_file::parse(&saved).ok_or("dev.env has no access key")?;
     let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
-    let (client, router) = (Client::new(None, None), layout.router_s3());
+    let client = Client::new(None, None);
+    let router = layout.router_s3();
     let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
         .header("content-type", "application/x-www-form-urlencoded");
     let response = request.send(&signer, &client, router, Clock::system().wall(), TIMEOUT).await?;

@@ -55,7 +55,8 @@ pub fn configure(layout: &Layout, is_requested: bool) -> Result<(), DevError> {
 
 /// A paragraph for the output of `dev up`. Empty if the fleet has no DNS server.
 pub fn hint(layout: &Layout) -> String {
-    let (ip, port) = (layout.dns_listen().ip(), layout.dns_listen().port());
+    let ip = layout.dns_listen().ip();
+    let port = layout.dns_listen().port();
     let hint = format!("To look up an account's cell:\n  dig @{ip} -p {port} ACCOUNT-ID.{ZONE}\n\n");
     layout.dns().map(|_| hint).unwrap_or_default()
 }

@@ -12,7 +12,8 @@ use std::path::Path;
 /// # Errors
 /// When a process does not end.
 pub async fn down(data: &Path) -> Result<Output, CliError> {
-    let (processes, clock) = (Processes::new(data.join("run")), Clock::system());
+    let processes = Processes::new(data.join("run"));
+    let clock = Clock::system();
     let mut roles = processes.list()?;
     roles.retain(|run| run.is_alive());
     let stopped = roles.len();

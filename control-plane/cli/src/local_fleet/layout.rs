@@ -79,7 +79,8 @@ impl Layout {
     #[must_use]
     pub fn on(mut self, hosts: &[IpAddr]) -> Self {
         if let Some((host, node_hosts)) = hosts.split_first() {
-            (self.host, self.node_hosts) = (*host, node_hosts.to_vec());
+            self.host = *host;
+            self.node_hosts = node_hosts.to_vec();
         }
         self
     }

@@ -61,7 +61,8 @@ mod tests {
     fn the_files_of_a_moved_fleet_name_their_new_place() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let layout = Layout::resolve(dir.path(), None).expect("new");
-        let (node, run) = (layout.file("cells/c1/1/config.toml"), layout.file("run/c1-1.json"));
+        let node = layout.file("cells/c1/1/config.toml");
+        let run = layout.file("run/c1-1.json");
         for file in [&node, &run] {
             fs::create_dir_all(file.parent().expect("it is in a directory")).expect("writable");
         }

@@ -33,7 +33,8 @@ pub fn check(data: &Path) -> Result<(), DevError> {
     // Root may use all files.
     let other = if own == 0 { Ok(None) } else { of_somebody_else(data, own) };
     if let Some((file, owner)) = other.map_err(|error| unusable(advice(data, &error)))? {
-        let (file, data) = (file.display(), data.display());
+        let file = file.display();
+        let data = data.display();
         return Err(unusable(format!(
             "{file} belongs to user id {owner}, but you are user id {own}. Switch to that user, or run `sudo chown -R {own} {data}`"
         )));
@@ -41,7 +42,8 @@ pub fn check(data: &Path) -> Result<(), DevError> {
     let room = statvfs(data).map_err(|error| unusable(error.to_string()))?;
     let free = room.f_bavail.saturating_mul(room.f_frsize);
     if free < NEW_FLEET_FREE_BYTES_MIN && !is_known {
-        let (free, least) = (bytes(free), bytes(NEW_FLEET_FREE_BYTES_MIN));
+        let free = bytes(free);
+        let least = bytes(NEW_FLEET_FREE_BYTES_MIN);
         return Err(unusable(format!("only {free} is free, but a new fleet needs {least}; {ELSE}")));
     }
     Ok(())

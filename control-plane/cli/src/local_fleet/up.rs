@@ -428,7 +428,8 @@ struct TlsReport {
 }
 
 fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
-    let (endpoint, env_file) = (format!("http://{}", layout.router_s3()), layout.file("dev.env"));
+    let endpoint = format!("http://{}", layout.router_s3());
+    let env_file = layout.file("dev.env");
     let tls = certificates::for_clients(&layout.data).map(|made| TlsReport {
         endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
         ca: made.ca,

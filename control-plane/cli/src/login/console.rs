@@ -103,7 +103,8 @@ impl Console {
         path: &str,
         mut request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let (pool, uri) = (self.pool.clone(), format!("{}{path}", self.address.url).parse::<Uri>());
+        let pool = self.pool.clone();
+        let uri = format!("{}{path}", self.address.url).parse::<Uri>();
         Box::pin(async move {
             *request.uri_mut() = uri.map_err(|error| ClientError::Unusable(error.to_string()))?;
             let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;

@@ -56,7 +56,8 @@ pub struct Login {
 
 impl Login {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
-        let (env, store) = (Env::system(), Store::require()?);
+        let env = Env::system();
+        let store = Store::require()?;
         if let Some(account) = self.account.filter(|_| self.credential_process) {
             return tenant::credential_process(&env, &store, &self, account).await;
         }

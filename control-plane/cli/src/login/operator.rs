@@ -31,7 +31,8 @@ pub(super) async fn log_in(
     let request = CreateSession { id_token: Some(tokens.id_token) };
     let session = console.post::<CreatedSession>(&format!("{FORWARDER}/v1/sessions"), &request).await;
     let session = session.map_err(|error| console.failure("sign in as an operator", &error))?;
-    let (url, CreatedSession { name, role, expires, .. }) = (&console.address.url, &session);
+    let url = &console.address.url;
+    let CreatedSession { name, role, expires, .. } = &session;
     let text = format!("Signed in to {url} as {name} with the role {role} until {}.\n", time(*expires));
     let output = Output::new(text, &Report { name, role: *role, expires: *expires });
     let mut locked = store.lock().await?;
@@ -85,7 +86,8 @@ impl OperatorSession {
         static ANNOUNCED: Once = Once::new();
         let Some(store) = Store::find() else { return Ok(None) };
         let Some(OperatorLogin { console: address, session }) = store.read()?.operator else { return Ok(None) };
-        let (console, login_command) = (address.url.to_string(), format!("{} --operator", address.login_command()));
+        let console = address.url.to_string();
+        let login_command = format!("{} --operator", address.login_command());
         let token = Token::new(&session.token)
             .map_err(|error| CliError::LoginNeeded { why: error.to_string(), command: login_command.clone() })?;
         // Nothing on the command line shows which fleet the command affects.

@@ -73,7 +73,9 @@ pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) 
         provider.scopes.retain(|scope| scope != OFFLINE_ACCESS);
     }
     let random = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
-    let (state, nonce, verifier) = (random(), random(), random());
+    let state = random();
+    let nonce = random();
+    let verifier = random();
     let listener = Listener::start(env, options.port, state.clone()).await?;
     let redirect_uri = listener.redirect_uri();
     let url = provider.authorization_url([

@@ -51,7 +51,9 @@ pub async fn log_in(
 
     let until = if renewable { String::new() } else { format!(" until {}", credentials.expiration) };
     let summary = format!("Signed in to account {account} as {session_name} with the role {name}{until}.");
-    let (console, role_arn, refresh_token) = (console.address.clone(), role.arn, tokens.refresh_token);
+    let console = console.address.clone();
+    let role_arn = role.arn;
+    let refresh_token = tokens.refresh_token;
     let login =
         TenantLogin { console, provider, account, role: name, role_arn, session_name, refresh_token, credentials };
     store.lock().await?.save_tenant(&login)?;

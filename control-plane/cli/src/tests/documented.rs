@@ -84,7 +84,9 @@ fn parser() -> Command {
 
 #[test]
 fn documented_commands_and_flags_exist() {
-    let (root, mut files, mut unknown) = (parser(), pages(Path::new("../../docs")), Vec::new());
+    let root = parser();
+    let mut files = pages(Path::new("../../docs"));
+    let mut unknown = Vec::new();
     assert!(files.len() > 20, "only {} pages", files.len());
     files.push("../../README.md".into());
     for file in files {

@@ -30,7 +30,8 @@ struct Fixture {
 
 impl Fixture {
     async fn serving(routes: Router) -> Self {
-        let (env, data) = (Env::for_tests(1), tempfile::tempdir().expect("a temporary directory"));
+        let env = Env::for_tests(1);
+        let data = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
         let address =
             serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address;
@@ -50,7 +51,8 @@ impl Fixture {
     async fn run(&self, line: &str) -> (u8, String) {
         let mut arguments = Arguments::try_parse_from(["bulkhead"].into_iter().chain(line.split(' '))).expect(line);
         arguments.settings = self.settings.clone();
-        let (json, failure_status) = (arguments.json, arguments.failure_status());
+        let json = arguments.json;
+        let failure_status = arguments.failure_status();
         match run(arguments).await {
             Ok(output) => (output.status, output.render(json)),
             Err(error) => (failure_status, error_report(&error, Some(self.settings.clone()), json).await + "\n"),
@@ -76,7 +78,8 @@ async fn respond(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (St
 #[tokio::test]
 async fn outputs_match_their_snapshot() {
     let fixture = Fixture::serving(Router::new().fallback(respond)).await;
-    let (mut text, mut wrong_status) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut wrong_status = Vec::new();
     for (line, expected) in [
         ("fleet", 0),
         ("status", 0),

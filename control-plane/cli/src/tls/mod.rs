@@ -126,7 +126,9 @@ mod tests {
     #[test]
     fn a_process_starts_with_what_the_fleets_ca_has_issued_for_its_address_and_no_other() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (ca, out, clock) = (dir.path().join("ca"), dir.path().join("tls"), Clock::system());
+        let ca = dir.path().join("ca");
+        let out = dir.path().join("tls");
+        let clock = Clock::system();
         let found = || Command::Authority { out: ca.clone(), days: 2 }.run(&clock);
         found().expect("nothing is there");
         assert!(found().expect_err("it would replace a CA").to_string().contains("already exists"));
@@ -147,7 +149,9 @@ mod tests {
     #[test]
     fn a_machine_that_terraform_makes_signs_for_itself_what_its_process_starts_with() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (ca, etc, clock) = (dir.path().join("ca"), dir.path().join("etc"), Clock::system());
+        let ca = dir.path().join("ca");
+        let etc = dir.path().join("etc");
+        let clock = Clock::system();
         Command::Authority { out: ca.clone(), days: 2 }.run(&clock).expect("nothing is there");
         fs::create_dir(&etc).and_then(|()| fs::write(etc.join("config.toml"), "")).expect("writable");
         let script = "../../terraform/modules/machine/certificate.sh";

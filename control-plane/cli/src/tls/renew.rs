@@ -218,7 +218,8 @@ mod tests {
         }
 
         fn issue(&self, ca: &str, name: &str) {
-            let (authority, out) = (self.path(ca), self.path("tls"));
+            let authority = self.path(ca);
+            let out = self.path("tls");
             let address = vec!["10.1.1.1".parse().expect("an address")];
             let issue = Command::Issue { authority, name: name.into(), address, out, days: 90 };
             issue.run(&self.clock).expect("issued");
@@ -229,7 +230,8 @@ mod tests {
         }
 
         fn renew(&self, ca: &str, path: &str, all: bool) -> Result<String, String> {
-            let (authority, paths) = (self.path(ca), vec![self.path(path)]);
+            let authority = self.path(ca);
+            let paths = vec![self.path(path)];
             let renew = Renew { authority, paths, within: 30, all, days: 90 };
             let said = renew.run(&self.clock).map(|output| output.render(false)).map_err(|error| error.to_string());
             let here = format!("{}/", self.dir.path().display());
@@ -261,7 +263,8 @@ mod tests {
         rig.issue("other", "s3");
         fs::copy(rig.path("ca/ca.crt"), rig.path("tls/ca.crt")).expect("writable");
         fs::set_permissions(rig.path("tls/c1-1.crt"), fs::Permissions::from_mode(0o640)).expect("its owner may");
-        let (key, foreign) = (rig.read("tls/c1-1.key"), rig.read("tls/s3.crt"));
+        let key = rig.read("tls/c1-1.key");
+        let foreign = rig.read("tls/s3.crt");
         rig.pass(59);
         assert!(
             rig.renew("ca", "tls/c1-1.crt", false).is_ok_and(|said| said.contains("skipped, valid until 2026-05-30"))
@@ -318,7 +321,8 @@ mod tests {
         assert!(rig.renew("ca", "nothing", true).is_err_and(|said| said.contains("nothing cannot be read")));
         // The certificate and the key are those of different CAs.
         fs::copy(rig.path("other/ca.key"), rig.path("ca/ca.key")).expect("writable");
-        let (before, said) = (rig.read("tls/c1-1.crt"), rig.renew("ca", "tls", true).expect_err("a wrong key"));
+        let before = rig.read("tls/c1-1.crt");
+        let said = rig.renew("ca", "tls", true).expect_err("a wrong key");
         assert!(said.contains("ca.key is not the key of"), "{said}");
         assert_eq!(rig.read("tls/c1-1.crt"), before);
     }

@@ -86,7 +86,8 @@ impl Filter {
 pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
     let limit = wanted.limit.map_or(AUDIT_PER_ANSWER, |limit| limit.get().min(AUDIT_PER_ANSWER));
     let search = if wanted.newest_first { newest } else { oldest };
-    let (filter, view) = (Filter::of(wanted, &cx)?, cx.directory.view().await?);
+    let filter = Filter::of(wanted, &cx)?;
+    let view = cx.directory.view().await?;
     let mut entries = search(&view, &filter, limit)?;
     entries.truncate(limit);
     let shown = entries.into_iter().map(|(sequence, record)| AuditEntry {
@@ -104,7 +105,8 @@ pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>)
 
 /// Searches forwards until at least `count` entries match.
 fn oldest(view: &dyn Reader, filter: &Filter, count: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
-    let (mut entries, mut after) = (Vec::new(), filter.after);
+    let mut entries = Vec::new();
+    let mut after = filter.after;
     while entries.len() < count {
         let mut page = read::audit(view, after, AUDIT_PER_ANSWER)?;
         page.retain(|(sequence, _)| *sequence < filter.before);

@@ -41,7 +41,8 @@ pub async fn find(
     };
     let account = account.map(|name| names::resolve(&cx.directory, &name)).transpose()?;
     let wanted = FindChanges { from: time("from", from)?, to: time("to", to)?, account, who, what, bucket, object };
-    let (cells, mut all) = (cells(&cx.directory.view().await?, account)?, FoundChanges::default());
+    let cells = cells(&cx.directory.view().await?, account)?;
+    let mut all = FoundChanges::default();
     let (running, gone): (Vec<_>, Vec<_>) = cells.into_iter().partition(|(_, record)| cell::runs(&record.state));
     for some in running.chunks(CELLS_SEARCHED_AT_ONCE) {
         for found in join_all(some.iter().map(|(cell, _)| cx.cells.changes(cell, &wanted))).await {
@@ -50,7 +51,8 @@ pub async fn find(
     }
     let searched_from = wanted.from.max(all.more_before);
     for (id, record) in gone.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
-        let (state, since) = (cell::name(&record.state), cell::time(record.since));
+        let state = cell::name(&record.state);
+        let since = cell::time(record.since);
         all.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
     }
     for (_, operation) in read::operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {

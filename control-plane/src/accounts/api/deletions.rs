@@ -101,7 +101,8 @@ mod tests {
 
     /// One pass of a control plane that has just started.
     async fn purge_pass(world: &World) {
-        let (directory, cells) = (world.cx.directory.clone(), world.cx.cells.clone());
+        let directory = world.cx.directory.clone();
+        let cells = world.cx.cells.clone();
         crate::context::rounds::run_once(&mut Purger::new(directory, cells, world.cx.env.clone()))
             .await
             .expect("readable");

@@ -202,7 +202,8 @@ mod tests {
         };
         let create_key = UserChange::CreateKey { user: "a@b".into(), valid_seconds: Some(60) };
         let (keys, one) = (format!("{users}/a%40b/keys"), format!("{users}/a%40b/keys/{}", key()));
-        let (user, name) = (format!("{users}/a%40b"), || "a@b".to_owned());
+        let user = format!("{users}/a%40b");
+        let name = || "a@b".to_owned();
         for (method, path, answer, status, change) in [
             (Method::POST, &users, UsersChanged::User(ada.clone()), 201, UserChange::CreateUser { user: name() }),
             (Method::POST, &keys, UsersChanged::Key(made), 201, create_key),

@@ -38,7 +38,8 @@ pub async fn rotate(
     State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
-    let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
+    let account: AccountId = extract::id(&account)?;
+    let key: AccessKeyId = extract::id(&key)?;
     let known = read::key(&cx.directory.view().await?, &key)?;
     if known.is_none_or(|known| known.account != account || known.state != KeyState::Active) {
         return Err(Refusal::NoSuchKey { account, key }.into());
@@ -71,7 +72,8 @@ pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<K
             (Some(user.name.clone()), key.disabled)
         }
     };
-    let (display_name, email) = (account.display_name, account.email);
+    let display_name = account.display_name;
+    let email = account.email;
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
@@ -84,14 +86,16 @@ pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Repl
 }
 
 async fn switch(State(cx): State<Context>, Path((of, key)): Path<(String, String)>, disabled: bool) -> Reply<Vec<Key>> {
-    let (account, key): (AccountId, AccessKeyId) = (extract::id(&of)?, extract::id(&key)?);
+    let account: AccountId = extract::id(&of)?;
+    let key: AccessKeyId = extract::id(&key)?;
     cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
     super::settle(&cx, account).await?;
     list(State(cx), Id(account)).await
 }
 
 async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
-    let (key, secret) = (secrets::access_key_id(&cx.env.rng), secrets::secret(&cx.env.rng));
+    let key = secrets::access_key_id(&cx.env.rng);
+    let secret = secrets::secret(&cx.env.rng);
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
     if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new)).await {
@@ -110,7 +114,8 @@ pub async fn list(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec
     for access_key_id in account.keys {
         let record = read::key(&view, &access_key_id)?;
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
-            let (created_at, disabled) = (record.created, record.disabled);
+            let created_at = record.created;
+            let disabled = record.disabled;
             shown.push(Key { access_key_id, account_id: id, created_at, disabled });
         }
     }
@@ -121,7 +126,8 @@ pub async fn delete(
     State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
-    let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
+    let account: AccountId = extract::id(&account)?;
+    let key: AccessKeyId = extract::id(&key)?;
     cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     match deliver::deliver(&cx.directory, &cx.cells, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),

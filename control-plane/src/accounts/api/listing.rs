@@ -23,8 +23,10 @@ pub struct ListQuery {
 
 pub async fn list(State(cx): State<Context>, Params(query): Params<ListQuery>) -> Reply<Vec<Account>> {
     let limit = query.limit.map_or(ACCOUNTS_PER_ANSWER, |limit| limit.get().min(ACCOUNTS_PER_ANSWER));
-    let (view, search) = (cx.directory.view().await?, query.search.to_lowercase());
-    let (mut found, mut after) = (Vec::new(), query.after);
+    let view = cx.directory.view().await?;
+    let search = query.search.to_lowercase();
+    let mut found = Vec::new();
+    let mut after = query.after;
     while found.len() < limit {
         let page = read::accounts_after(&view, after, ACCOUNTS_PER_ANSWER)?;
         let Some((last, _)) = page.last() else { break };

@@ -34,8 +34,10 @@ async fn others(cx: &Context, id: AccountId, known: &Record) -> Result<Figures, 
         cx.watch.look(&cx.cells, &known.cell, &cell).await;
     }
     let own = cx.cells.usage(&known.cell, id).await?;
-    let (all, has) = (cx.watch.figures(&known.cell, &cell), known.reserved);
-    let (bytes, objects) = (own.bytes.max(has.bytes), own.objects.max(has.objects));
+    let all = cx.watch.figures(&known.cell, &cell);
+    let has = known.reserved;
+    let bytes = own.bytes.max(has.bytes);
+    let objects = own.objects.max(has.objects);
     Ok(Figures {
         bytes: all.bytes.saturating_sub(bytes),
         objects: all.objects.saturating_sub(objects),

@@ -36,7 +36,8 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Decis
     let operation = set.finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
     if is_new {
         set.put_deletion(id, &deletion);
-        (record.state, record.since) = (AccountState::Deleted, set.time());
+        record.state = AccountState::Deleted;
+        record.since = set.time();
         record.operation = Some(operation);
         settings::changed(set, id, &mut record)?;
     }
@@ -50,7 +51,8 @@ pub fn undelete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
         return Err(Refusal::AccountNotDeleted { account: id, state: record.state }.into());
     };
     set.delete_deletion(id);
-    (record.state, record.since) = (deletion.was, set.time());
+    record.state = deletion.was;
+    record.since = set.time();
     settings::changed(set, id, &mut record)?;
     Ok(Done::Ok)
 }
@@ -67,7 +69,8 @@ pub fn fail_purge(set: &mut ChangeSet<'_>, id: AccountId, why: String) -> Decisi
     if record.state == AccountState::Purging {
         set.note_operation(record.operation, None, OperationState::Failed { why })?;
         set.settled(&keys::Unsettled::Account(id));
-        (record.state, record.since) = (AccountState::Suspended, set.time());
+        record.state = AccountState::Suspended;
+        record.since = set.time();
         settings::changed(set, id, &mut record)?;
     }
     Ok(Done::Ok)

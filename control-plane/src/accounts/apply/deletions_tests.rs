@@ -19,7 +19,8 @@ const WEEK_SECONDS: u64 = 7 * 24 * 60 * 60;
 /// A cell with an account that has a bucket, a second key and a quota.
 fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
-    (fleet.who, fleet.time) = (Some("ci".into()), Timestamp(1_000));
+    fleet.who = Some("ci".into());
+    fleet.time = Timestamp(1_000);
     let quota = Quota { bytes: Some(700), ..Quota::default() };
     fleet.ok(Command::SetQuota { account: account(1), quota });
     fleet.ok(Command::CreateKey { account: account(1), key: key(2) });
@@ -42,7 +43,8 @@ fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
     for was in [AccountState::Active, AccountState::Suspended] {
         let mut fleet = fleet();
         fleet.ok(Command::MoveAccount { account: account(1), to: was });
-        let (before, published) = (record(&fleet), fleet.store.len(keys::CHANGES));
+        let before = record(&fleet);
+        let published = fleet.store.len(keys::CHANGES);
         let home = read::cell(&fleet.store, &cell("c1")).expect("readable");
         let Ok(Done::Operation { operation }) = fleet.apply(delete()) else { panic!("it is not deleted") };
         let operation = read::operation(&fleet.store, operation).expect("readable").expect("kept");
@@ -66,7 +68,8 @@ fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
         let mut after = record(&fleet);
         assert_eq!((after.state, after.since), (was, Timestamp(5_000)));
         assert_eq!(after.settings_version, before.settings_version + 2, "the cell is told twice");
-        (after.since, after.operation) = (before.since, before.operation);
+        after.since = before.since;
+        after.operation = before.operation;
         after.settings_version = before.settings_version;
         assert_eq!(after, before);
         let again = fleet.apply(Command::UndeleteAccount { account: account(1) });

@@ -18,7 +18,8 @@ use bulkhead_replica::StoreError;
 pub fn create(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
     let mut account = set.require_active_account(id)?;
     if account.keys.len() >= KEYS_PER_ACCOUNT_MAX {
-        let (keys, max) = (account.keys.len() as u64, KEYS_PER_ACCOUNT_MAX as u64);
+        let keys = account.keys.len() as u64;
+        let max = KEYS_PER_ACCOUNT_MAX as u64;
         return Err(Refusal::TooManyKeys { account: id, keys, max }.into());
     }
     if read::key(set.view, &key)?.is_some() {

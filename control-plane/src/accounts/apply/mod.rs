@@ -119,7 +119,8 @@ pub fn cancel_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
     let why = "the account still has queued messages, so it is suspended instead; purge it again".to_owned();
     set.note_operation(record.operation, None, OperationState::Failed { why })?;
     set.settled(&Unsettled::Account(id));
-    (record.state, record.since) = (AccountState::Suspended, set.time());
+    record.state = AccountState::Suspended;
+    record.since = set.time();
     settings::changed(set, id, &mut record)?;
     set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
     for key in record.keys {

@@ -34,7 +34,8 @@ pub fn cap_storage(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Deci
     check_settled(id, &record)?;
     if record.quota != quota {
         let has = record.reserved;
-        let (bytes, objects) = (quota.bytes.unwrap_or(u64::MAX), quota.objects.unwrap_or(u64::MAX));
+        let bytes = quota.bytes.unwrap_or(u64::MAX);
+        let objects = quota.objects.unwrap_or(u64::MAX);
         let usable = Figures { bytes: has.bytes.min(bytes), objects: has.objects.min(objects), ..has };
         record.quota = quota;
         placement::apply::reserve(set, &mut record, usable)?;

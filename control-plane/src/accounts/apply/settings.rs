@@ -50,7 +50,8 @@ pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) ->
     if record.state == AccountState::Deleted {
         set.delete_deletion(id);
     }
-    (record.state, record.since) = (to, set.time());
+    record.state = to;
+    record.since = set.time();
     let mut done = Done::Ok;
     if purges {
         let operation =

@@ -28,7 +28,8 @@ impl PerCell for SettleAccounts {
     const NAME: &'static str = "accounts";
 
     fn round(&mut self) -> Result<Round, DirectoryError> {
-        let (things, view) = (self.0.directory.local_unsettled()?, self.0.directory.local_view());
+        let things = self.0.directory.local_unsettled()?;
+        let view = self.0.directory.local_view();
         let mut due = BTreeMap::<_, Vec<_>>::new();
         for thing in things {
             if let Some(cell) = home(&view, &thing)? {
@@ -41,7 +42,9 @@ impl PerCell for SettleAccounts {
 
 /// Works on the unsettled accounts and keys of one cell. Failures are left for the next round, as are all further items if the cell does not answer.
 async fn settle(cx: Context, things: Vec<Unsettled>) {
-    let (directory, cells, now) = (&cx.directory, &cx.cells, cx.env.clock.wall());
+    let directory = &cx.directory;
+    let cells = &cx.cells;
+    let now = cx.env.clock.wall();
     for thing in things {
         let settled = match &thing {
             Unsettled::Account(account) => settle_account(directory, cells, *account, now).await,

@@ -81,7 +81,8 @@ pub(crate) fn document(
     record: &Account,
     new_key: Option<NewKey>,
 ) -> Result<AccountDocument, StoreError> {
-    let (mut disabled_keys, mut deleted_keys) = (Vec::new(), Vec::new());
+    let mut disabled_keys = Vec::new();
+    let mut deleted_keys = Vec::new();
     for id in &record.keys {
         let Some(key) = read::key(view, id)? else { continue };
         // While an account is purged, all its keys are disabled. The key that the purge itself uses is not in this list.

@@ -25,7 +25,8 @@ pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
         Verdict::Repeated(claim) => Ok(Done::Claimed { claim }),
         Verdict::Taken => Err(Refusal::BucketTaken.into()),
         Verdict::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
-            let (buckets, max) = (account.buckets, CLAIMS_PER_ACCOUNT_MAX);
+            let buckets = account.buckets;
+            let max = CLAIMS_PER_ACCOUNT_MAX;
             Err(Refusal::TooManyBuckets { account: id, buckets, max }.into())
         }
         Verdict::Granted => {

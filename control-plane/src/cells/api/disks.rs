@@ -73,7 +73,8 @@ struct Owner {
 impl Owner {
     async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, Failure> {
         let cell: CellId = extract::id(&cell)?;
-        let (nodes, name) = (super::record(&cx, &cell).await?.nodes, format!("{cell}-{node}"));
+        let nodes = super::record(&cx, &cell).await?.nodes;
+        let name = format!("{cell}-{node}");
         let unknown = || Failure::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
         let node = nodes.iter().find(|one| one.node.0 == node).cloned().ok_or_else(unknown)?;
         Ok(Self { cx, cell, node, name, nodes })

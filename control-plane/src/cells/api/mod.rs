@@ -261,7 +261,8 @@ pub async fn replace(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
-    let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
+    let id: CellId = extract::id(&cell)?;
+    let node = NodeId(node);
     expelled::check_saved(&cx, &id, node, false).await?;
     match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
         // This node is itself the new one of a replacement.
@@ -280,7 +281,8 @@ pub async fn replace_lost(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
-    let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
+    let id: CellId = extract::id(&cell)?;
+    let node = NodeId(node);
     let record = record(&cx, &id).await?;
     let status = async |node| {
         let known = record.nodes.iter().find(|known| known.node == node)?;
@@ -360,7 +362,9 @@ pub async fn jobs(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<Ce
 }
 
 fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
-    let (capacity, refuses, down) = (record.capacity(), refuses(cx, &id, &record), down(cx, &id, &record));
+    let capacity = record.capacity();
+    let refuses = refuses(cx, &id, &record);
+    let down = down(cx, &id, &record);
     Cell {
         roles: cx.watch.roles(&id),
         cell: id,

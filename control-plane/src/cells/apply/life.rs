@@ -28,7 +28,8 @@ pub fn request(
 ) -> Decision {
     if let Some(known) = read::cell(set.view, &id)? {
         if known.blueprint_hash != blueprint_hash || known.region != region {
-            let (blueprint, blueprint_hash) = (known.blueprint, known.blueprint_hash);
+            let blueprint = known.blueprint;
+            let blueprint_hash = known.blueprint_hash;
             return Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
         return match (&known.state, known.operation) {
@@ -77,7 +78,8 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp, to: CellSta
         return Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
     }
     if !cell::may_become(&record.state, &to) {
-        let (from, to) = (cell::name(&record.state).into(), cell::name(&to).into());
+        let from = cell::name(&record.state).into();
+        let to = cell::name(&to).into();
         return Err(Refusal::IllegalCellMove { cell: id, from, to }.into());
     }
     if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.accounts > 0 {
@@ -165,7 +167,8 @@ pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, forget: bool) -> Decision 
     let why = "the cell is being removed".to_owned();
     set.note_operation(record.operation, None, OperationState::Failed { why })?;
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
-    (record.operation, record.replacement) = (Some(operation), None);
+    record.operation = Some(operation);
+    record.replacement = None;
     enter(set, &id, record, CellState::Dismantling { forget })?;
     Ok(Done::Operation { operation })
 }
@@ -185,8 +188,10 @@ pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
 
 /// Stores the new state of a cell, and tells routers when the cell becomes routed or stops being so.
 pub fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellState) -> Result<(), StoreError> {
-    let (was, is) = (cell::is_routed(&record.state), cell::is_routed(&to));
-    (record.state, record.since) = (to, set.time());
+    let was = cell::is_routed(&record.state);
+    let is = cell::is_routed(&to);
+    record.state = to;
+    record.since = set.time();
     if record.state == CellState::Retired {
         record.nodes = Vec::new();
     }

@@ -22,12 +22,16 @@ fn c1() -> CellId {
 
 fn request() -> Command {
     let capacity = Figures { accounts: 10, bytes: 1_000, objects: 100, requests: 0 };
-    let (blueprint, blueprint_hash, region) = ("dev".into(), "h1".into(), "eu".into());
+    let blueprint = "dev".into();
+    let blueprint_hash = "h1".into();
+    let region = "eu".into();
     Command::RequestCell { cell: c1(), blueprint, blueprint_hash, region, capacity }
 }
 
 fn certify(fleet: &mut Fleet, blueprint_hash: &str, expires: Timestamp) -> Outcome {
-    let (build, digest, issued) = ("1".into(), "d".into(), Timestamp(0));
+    let build = "1".into();
+    let digest = "d".into();
+    let issued = Timestamp(0);
     let certified = Certified { blueprint_hash: blueprint_hash.into(), build, digest, issued, expires };
     fleet.apply(Command::CertifyCell { cell: c1(), certified, document: "{}".into() })
 }

@@ -33,7 +33,8 @@ pub fn stamp(
 ) -> Decision {
     if let Some(mut cell) = read::cell(set.view, &id)? {
         if cell.blueprint_hash != blueprint_hash {
-            let (blueprint, blueprint_hash) = (cell.blueprint, cell.blueprint_hash);
+            let blueprint = cell.blueprint;
+            let blueprint_hash = cell.blueprint_hash;
             return Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
         if cell::v1::may_become(&cell.state, &CellState::Provisioning) {
@@ -77,7 +78,8 @@ pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Decis
         return Ok(Done::Ok);
     }
     if !cell::v1::may_become(&cell.state, &to) {
-        let (from, to) = (cell::name(&cell.state).into(), cell::name(&to).into());
+        let from = cell::name(&cell.state).into();
+        let to = cell::name(&to).into();
         return Err(Refusal::IllegalCellMove { cell: id, from, to }.into());
     }
     cell.state = to;

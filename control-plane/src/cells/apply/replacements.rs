@@ -66,7 +66,9 @@ pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
 
 fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> Decision {
     cell.last_node = NodeId(cell.last_node.0 + 1);
-    let (new, step, since) = (cell.last_node, ReplaceStep::Joining, set.time());
+    let new = cell.last_node;
+    let step = ReplaceStep::Joining;
+    let since = set.time();
     cell.replacement = Some(Replacement { old: node, new, planned: None, step, since });
     // Version 1 has no operations.
     if set.names_somebody() {
@@ -106,7 +108,8 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
             place.for_each(|place| *place = planned.clone());
             published = Some(cell.nodes.clone());
         }
-        (replacement.step, replacement.since) = (to, set.time());
+        replacement.step = to;
+        replacement.since = set.time();
         cell.replacement = Some(replacement);
         true
     })?;

@@ -39,7 +39,8 @@ fn finish(number: u64) -> Command {
 /// A cell of nodes 1 to 3.
 fn fleet() -> Fleet {
     let mut fleet = Fleet::default();
-    let (blueprint, blueprint_hash) = ("dev".into(), "h1".into());
+    let blueprint = "dev".into();
+    let blueprint_hash = "h1".into();
     fleet.ok(Command::StampCell { cell: c1(), blueprint, blueprint_hash, capacity: 10 });
     fleet.ok(Command::PlanCell { cell: c1(), nodes: vec![node(1), node(2), node(3)] });
     assert!(matches!(fleet.apply(replace(1)), Err(Refusal::CellNotActive { .. })));

@@ -90,8 +90,10 @@ impl PerCell for CellKeeper {
         if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
             tracing::warn!(%error, "failed to restart a local router");
         }
-        let (cells, is_on_hold) = (self.directory.local_cells()?, read::is_on_hold(&self.directory.local_view())?);
-        let (keeper, busy) = (Arc::new(self.clone()), self.certifying(&cells));
+        let cells = self.directory.local_cells()?;
+        let is_on_hold = read::is_on_hold(&self.directory.local_view())?;
+        let keeper = Arc::new(self.clone());
+        let busy = self.certifying(&cells);
         self.rounds = self.rounds.wrapping_add(1);
         // While a recovery waits for cells, those in service are kept running, and none is stamped or removed.
         let due =
@@ -352,7 +354,9 @@ impl CellKeeper {
             match held {
                 Ok(held) if held.is_empty() => None,
                 Ok(held) => {
-                    let (node, account, count) = (node.node, held[0].account, held.len());
+                    let node = node.node;
+                    let account = held[0].account;
+                    let count = held.len();
                     Some(format!(
                         "node {id}-{node} holds accounts that are missing from the directory (at least {count}, \
                          including {account}); add them with `bulkhead control-plane recover --from-cells`"
@@ -426,7 +430,8 @@ impl CellKeeper {
     async fn look(&self, id: &CellId, node: &CellNode) -> NodesSeen {
         match self.cells.status(id, node.admin).await {
             Ok(status) if status.cell != *id || status.node != node.node => {
-                let (cell, number) = (&status.cell, status.node);
+                let cell = &status.cell;
+                let number = status.node;
                 NodesSeen::Stranger(format!(
                     "found node {cell}-{number} at {}, but expected node {id}-{}",
                     node.admin, node.node
@@ -461,7 +466,8 @@ impl Job for LeaveCertifications {
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let (cx, replica) = (&self.0, self.0.directory.replica());
+        let cx = &self.0;
+        let replica = self.0.directory.replica();
         if replica.status().leader.is_some() && !replica.is_leader() {
             let ended = cx.provisioner.certifications.end_all(&cx.env.clock).await?;
             if ended > 0 {

@@ -29,7 +29,8 @@ impl CellKeeper {
         let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
         let is_old_lost = lost == Some(replacement.old);
         let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
-        let (step, protects_shards) = (replacement.step, scheme.is_some() && !is_old_lost);
+        let step = replacement.step;
+        let protects_shards = scheme.is_some() && !is_old_lost;
         // The order matters: a bad shard is first unverified, then missing, and then possibly lost instead.
         let verified = if protects_shards && step == ReplaceStep::Joining {
             self.scrub(id, &stay, new.node).await
@@ -131,7 +132,8 @@ impl CellKeeper {
     }
 
     async fn act(&self, id: &CellId, cell: &Cell, replacement: &Replacement, seen: &Seen<'_>) -> Result<(), StepError> {
-        let (new, action) = (seen.new, seen.decide());
+        let new = seen.new;
+        let action = seen.decide();
         let admin_of = |node: NodeId| {
             cell.nodes.iter().chain([new]).find(|known| known.node == node).map_or(new.admin, |known| known.admin)
         };

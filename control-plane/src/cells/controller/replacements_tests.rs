@@ -77,7 +77,8 @@ async fn set_voters(State((node, group)): State<(u64, Shared)>, Json(body): Json
         return StatusCode::CONFLICT;
     }
     if !voters.contains(&node) {
-        (group.leader, group.term) = (voters[0], group.term + 1);
+        group.leader = voters[0];
+        group.term = group.term + 1;
         return StatusCode::CONFLICT;
     }
     group.learners.retain(|learner| !voters.contains(learner));
@@ -122,7 +123,8 @@ async fn active(world: &World, local: &Provisioner) -> Shared {
 
 #[tokio::test]
 async fn a_replacement_that_dies_after_every_step_comes_to_its_end() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     let group = active(&world, &local).await;
     let processes = Processes::new(dir.path().join("run"));
@@ -161,7 +163,8 @@ async fn a_replacement_that_dies_after_every_step_comes_to_its_end() {
 
 #[tokio::test]
 async fn a_new_node_that_dies_does_not_block_the_next_replacement() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     let group = active(&world, &local).await;
     let processes = Processes::new(dir.path().join("run"));

@@ -77,7 +77,8 @@ pub(super) fn local(dir: &Path, world: &World) -> Provisioner {
 /// A simulated node, which is not ready before the group is formed.
 async fn pretended_node(world: &World, node: u64, formed: Arc<AtomicUsize>) -> CellNode {
     let az: bulkhead_model::Az = format!("az-{node}").parse().expect("a label");
-    let (status_az, seen) = (az.clone(), Arc::clone(&formed));
+    let status_az = az.clone();
+    let seen = Arc::clone(&formed);
     let status = move || {
         let ready = seen.load(Ordering::SeqCst) > 0;
         let status = NodeStatus {
@@ -121,7 +122,8 @@ pub(super) fn record(world: &World) -> Cell {
 /// Starts a control plane, runs one pass, and stops it.
 pub async fn one_life(world: &World, local: &Provisioner) {
     let cx = &world.cx;
-    let (directory, cells) = (cx.directory.clone(), cx.cells.clone());
+    let directory = cx.directory.clone();
+    let cells = cx.cells.clone();
     let mut keeper = CellKeeper::new(directory, cells, local.clone(), cx.certifier.clone(), cx.env.clone());
     run_once(&mut keeper).await.expect("readable");
 }
@@ -184,7 +186,8 @@ fn steps(world: &World) -> Vec<String> {
 
 #[tokio::test]
 async fn a_stamp_that_dies_after_every_step_comes_to_the_same_end_with_the_same_processes() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     fs::write(dir.path().join("signed.json"), world.certificate("c2")).expect("writable");
     let (nodes, formed) = three(&world).await;
@@ -216,7 +219,8 @@ async fn a_stamp_that_dies_after_every_step_comes_to_the_same_end_with_the_same_
 
 #[tokio::test]
 async fn a_cell_whose_certificate_does_not_hold_fails_with_the_reason_and_is_torn_down_or_resumed() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     let other = world.certificate("c2").replace(BUILD, "0.0.9");
     fs::write(dir.path().join("signed.json"), other).expect("writable");
@@ -236,8 +240,10 @@ async fn a_cell_whose_certificate_does_not_hold_fails_with_the_reason_and_is_tor
 
 #[tokio::test]
 async fn what_keeps_a_cell_from_being_stamped_is_said_in_its_operation_until_it_goes_on() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let (cx, local) = (&world.cx, local(dir.path(), &world));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cx = &world.cx;
+    let local = local(dir.path(), &world);
     request(&world, Vec::new()).await;
     let in_the_way = world.cells_dir().join("c2");
     fs::write(&in_the_way, "a file").expect("writable");
@@ -256,13 +262,15 @@ async fn what_keeps_a_cell_from_being_stamped_is_said_in_its_operation_until_it_
 
 #[tokio::test]
 async fn who_leads_next_has_the_blueprint_that_a_cell_was_requested_with() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     request(&world, Vec::new()).await;
     world.advance("c2", CellState::Failed { why: "w".into() }).await;
     one_life(&world, &local).await;
     // Another machine: it has no copy of the blueprint, but the same file of that name until the file is changed.
-    let (cell, own) = (record(&world), world.cells_dir().join("c2"));
+    let cell = record(&world);
+    let own = world.cells_dir().join("c2");
     fs::remove_dir_all(&own).expect("it has one");
     one_life(&world, &local).await;
     fs::write(dir.path().join("dev.toml"), BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
@@ -271,8 +279,8 @@ async fn who_leads_next_has_the_blueprint_that_a_cell_was_requested_with() {
     // A third machine: it has only the changed file.
     fs::remove_dir_all(&own).expect("it has one");
     assert_eq!(local.blueprint(&c2(), &cell).expect("before the first pass").hash(), cell.blueprint_hash);
-    let (view, cells) =
-        (world.cx.directory.local_view(), vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })]);
+    let view = world.cx.directory.local_view();
+    let cells = vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })];
     let in_use = local.blueprints.in_use("dev", &view, &cells).expect("out of the directory").expect("used");
     assert_eq!(in_use.hash(), cell.blueprint_hash);
     one_life(&world, &local).await;
@@ -283,7 +291,8 @@ async fn who_leads_next_has_the_blueprint_that_a_cell_was_requested_with() {
 
 #[tokio::test]
 async fn a_cell_that_failed_is_torn_down_and_leaves_nothing_behind() {
-    let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
+    let world = World::start().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let local = local(dir.path(), &world);
     let (nodes, _) = three(&world).await;
     request(&world, nodes).await;

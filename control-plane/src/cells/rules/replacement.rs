@@ -341,7 +341,8 @@ pub mod tests {
 
     #[test]
     fn the_new_node_is_added_and_swapped_in_only_once_it_has_caught_up() {
-        let (leader, learner) = (status(2, 2, &[1, 2, 3], &[]), status(4, 2, &[], &[]));
+        let leader = status(2, 2, &[1, 2, 3], &[]);
+        let learner = status(4, 2, &[], &[]);
         let silent = decide(ReplaceStep::Joining, false, [Some(leader.clone()), None, None], None);
         assert!(matches!(silent, Action::Wait(_)));
         let add = decide(ReplaceStep::Joining, false, [Some(leader), None, Some(learner.clone())], None);
@@ -499,7 +500,8 @@ pub mod tests {
 
     #[test]
     fn a_leader_of_an_earlier_term_is_not_asked() {
-        let (past, present) = (status(3, 3, &[1, 2, 3], &[]), status(2, 2, &[1, 2, 3], &[4]));
+        let past = status(3, 3, &[1, 2, 3], &[]);
+        let present = status(2, 2, &[1, 2, 3], &[4]);
         let present = NodeStatus { term: 2, ..present };
         let decided = decide(ReplaceStep::Swapping, false, [Some(present), Some(past), None], None);
         assert!(matches!(decided, Action::SetVoters { leader: NodeId(2), .. }), "{decided:?}");

@@ -11,7 +11,8 @@ fn with_cell(step: ReplaceStep, missing: u64, check: impl FnOnce(Seen<'_>)) {
         missing_copies: Some(if node == 3 { missing } else { 0 }),
         ..if old_runs { status(node, 2, &[1, 2, 3], &[4]) } else { status(node, 2, &[2, 3, 4], &[]) }
     };
-    let (old, any) = (says(1), ([127, 0, 0, 1], 1).into());
+    let old = says(1);
+    let any = ([127, 0, 0, 1], 1).into();
     check(Seen {
         old: old.node,
         new: &CellNode { node: NodeId(4), az: old.az.clone(), s3: any, admin: any, peer: any },

@@ -164,7 +164,8 @@ mod tests {
 
     #[test]
     fn a_cell_moves_on_only_when_all_its_nodes_do() {
-        let (young, old) = (SECOND, CELL_STEP_DEADLINE + SECOND);
+        let young = SECOND;
+        let old = CELL_STEP_DEADLINE + SECOND;
         let wait = |seen: &[NodesSeen]| Step::Wait(summary(&c1(), seen));
         let table = [
             (CellState::Requested, vec![], young, Step::Move(CellState::Provisioning)),
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_cell_is_judged_once_its_certification_has_ended_and_its_nodes_are_back_and_alike() {
-        let (state, document) = (CellState::Certifying, || Trial::Document("d".into()));
+        let state = CellState::Certifying;
+        let document = || Trial::Document("d".into());
         let other = NodesSeen::Ready { build: "2".into() };
         let failed = |why: &str| Step::Move(CellState::Failed { why: why.into() });
         let judge = Step::Judge { document: "d".into(), build: "1".into() };

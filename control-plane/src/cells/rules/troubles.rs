@@ -27,7 +27,8 @@ mod tests {
 
     #[test]
     fn a_failure_that_lasts_is_told_once_and_so_is_its_end() {
-        let (mut troubles, cell) = (Troubles::default(), "c1".parse().expect("a label"));
+        let mut troubles = Troubles::default();
+        let cell = "c1".parse().expect("a label");
         let failures = |troubles: &mut Troubles, count| -> Vec<String> {
             (0..count).filter_map(|_| troubles.count(&cell, Some("no disk"))).collect()
         };

@@ -55,8 +55,10 @@ fn good() -> Statement {
 }
 
 fn judge(document: &str, certification: &Certification, reference: Option<&Statement>) -> Result<Admitted, GateError> {
-    let (cell, key) = (cell(), SigningKey::from_seed(&SEED).verifying());
-    let (blueprint_hash, build) = ("h1", "0.1.0");
+    let cell = cell();
+    let key = SigningKey::from_seed(&SEED).verifying();
+    let blueprint_hash = "h1";
+    let build = "0.1.0";
     let demand = Demand { cell: &cell, blueprint_hash, certification, build, now: NOW, key: &key, reference };
     admit(document.as_bytes(), &demand)
 }
@@ -101,7 +103,9 @@ fn a_certificate_that_was_tampered_with_or_that_a_stranger_signed_is_refused() {
 
 #[test]
 fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
-    let (own, key, certification) = (cell(), SigningKey::from_seed(&SEED).verifying(), quick());
+    let own = cell();
+    let key = SigningKey::from_seed(&SEED).verifying();
+    let certification = quick();
     let demand = Demand {
         cell: &own,
         blueprint_hash: "h1",

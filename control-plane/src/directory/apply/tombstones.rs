@@ -11,7 +11,8 @@ use bulkhead_model::tombstone::Tombstone;
 pub fn add(set: &mut ChangeSet<'_>, all: Vec<Tombstone>) -> Decision {
     for new in all {
         if read::tombstones::of(set.view, new.account, &new.what)?.is_none_or(|known| new.supersedes(&known)) {
-            let (key, at) = (keys::tombstone(&new.path()), set.time());
+            let key = keys::tombstone(&new.path());
+            let at = set.time();
             set.put_or_delete(key, Some(&StoredTombstone { tombstone: new, at }));
         }
     }

@@ -164,7 +164,8 @@ impl<K: Ord + Clone, V: Clone> Cached<K, V> {
             match change {
                 Change::Reset => self.rows = Arc::default(),
                 Change::Row { key, value } => {
-                    let (key, rows) = ((self.key)(key)?, Arc::make_mut(&mut self.rows));
+                    let key = (self.key)(key)?;
+                    let rows = Arc::make_mut(&mut self.rows);
                     match value.map(self.value).transpose()?.flatten() {
                         Some(value) => rows.insert(key, value),
                         None => rows.remove(&key),

@@ -15,7 +15,9 @@ use bulkhead_replica::{Family, Observer as _, StoreError};
 use futures::FutureExt as _;
 
 async fn create(world: &World, n: u64) {
-    let (display_name, email, candidates) = ("Ada".into(), format!("a{n}@example.com"), vec![cell("c1")]);
+    let display_name = "Ada".into();
+    let email = format!("a{n}@example.com");
+    let candidates = vec![cell("c1")];
     let create =
         CreateAccount { account: account(n), display_name, email, candidates, key: key(n), limits: Default::default() };
     world.propose(Command::CreateAccount(create)).await;
@@ -40,7 +42,8 @@ fn changes(world: &World, tracker: &mut Tracker) -> String {
 
 #[tokio::test]
 async fn a_tracker_reports_changed_rows_and_starts_over_whenever_it_may_have_missed_one() {
-    let (world, mut tracker) = (World::start().await, Tracker::new(keys::CELLS, "c"));
+    let world = World::start().await;
+    let mut tracker = Tracker::new(keys::CELLS, "c");
     assert_eq!(changes(&world, &mut tracker), "reset +1");
     world.add_cell("d1", "us-east-1", 100).await;
     assert_eq!(changes(&world, &mut tracker), "");
@@ -61,7 +64,8 @@ async fn a_tracker_reports_changed_rows_and_starts_over_whenever_it_may_have_mis
 async fn a_watch_is_woken_by_its_own_account_and_by_the_fleet_but_not_by_other_accounts() {
     let world = World::start().await;
     let is_woken = |watch: &mut AccountWatch| watch.changed().now_or_never().is_some();
-    let (id, mut watch) = (account(1), world.cx.directory.watch(account(1)));
+    let id = account(1);
+    let mut watch = world.cx.directory.watch(account(1));
     drop(world.cx.directory.watch(id));
     create(&world, 2).await;
     assert!(!is_woken(&mut watch));

@@ -32,7 +32,8 @@ pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreE
 /// Parses the key of a copy without its prefix.
 pub fn copy_id(rest: &[u8]) -> Result<CopyId, StoreError> {
     let mut ids = rest.splitn(2, |byte| *byte == b'/');
-    let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
+    let account = ids.next().unwrap_or_default();
+    let cell = ids.next().unwrap_or_default();
     Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
 }
 

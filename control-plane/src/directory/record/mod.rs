@@ -90,7 +90,9 @@ impl Account {
     /// Capacity that a change of limits or quota reserved before version 7. An unchanged part of the quota keeps its present reservation: a quota
     /// that came from the defaults has none.
     pub fn reserves_with(&self, limits: &AccountLimits, quota: &Quota) -> Figures {
-        let (wanted, was, has) = (reserves(limits, quota), &self.quota, &self.reserved);
+        let wanted = reserves(limits, quota);
+        let was = &self.quota;
+        let has = &self.reserved;
         let bytes = if quota.bytes == was.bytes { has.bytes } else { wanted.bytes };
         let objects = if quota.objects == was.objects { has.objects } else { wanted.objects };
         Figures { bytes, objects, ..wanted }
@@ -276,7 +278,8 @@ impl Cell {
             Vouched::Waived => None,
             Vouched::Nothing => Some("it has no certificate".into()),
             Vouched::By(certified) if certified.blueprint_hash != self.blueprint_hash => {
-                let (theirs, ours) = (&certified.blueprint_hash, &self.blueprint_hash);
+                let theirs = &certified.blueprint_hash;
+                let ours = &self.blueprint_hash;
                 Some(format!("its certificate is for blueprint {theirs}, but the cell uses {ours}"))
             }
             Vouched::By(certified) if certified.expires <= now => {

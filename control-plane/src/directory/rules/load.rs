@@ -55,7 +55,8 @@ impl Load {
             return Some("it declares no capacity".into());
         }
         self.left().find_map(|left| {
-            let (dimension, want) = (left.dimension, wanted.get(left.dimension));
+            let dimension = left.dimension;
+            let want = wanted.get(left.dimension);
             // A used-up dimension refuses every account, even one that wants nothing of it.
             if left.free == 0 {
                 let used = self.used.get(dimension);
@@ -74,7 +75,8 @@ impl Load {
     /// What a cell that was closed at a soft limit waits for.
     pub fn waits_for_room(&self) -> String {
         let Left { dimension, of, .. } = self.scarcest();
-        let (used, most) = (self.used.get(dimension), of - percent_of(of, 100 - REOPEN_PERCENT));
+        let used = self.used.get(dimension);
+        let most = of - percent_of(of, 100 - REOPEN_PERCENT);
         if used <= most {
             return "it has room again and will reopen when all of its nodes have reported".into();
         }
@@ -97,7 +99,8 @@ impl Load {
         let of_one = |dimension: &Dimension| *dimension != Dimension::Accounts && self.capacity.get(*dimension) > 0;
         let mut exceeded = Dimension::ALL.into_iter().filter(of_one).filter(|one| wanted.get(*one) > self.share(*one));
         exceeded.next().map(|one| {
-            let (want, most) = (wanted.get(one), self.share(one));
+            let want = wanted.get(one);
+            let most = self.share(one);
             format!(
                 "{} requested, but one account can reserve at most {} ({ACCOUNT_SHARE_PERCENT}% of a cell)",
                 amount(one, want),
@@ -113,7 +116,8 @@ impl Load {
         self.exceeds_share(raised).or_else(|| {
             Dimension::ALL.into_iter().filter(|one| self.capacity.get(*one) > 0).find_map(|one| {
                 let others = self.used.get(one).saturating_sub(has.get(one));
-                let (want, most) = (raised.get(one), self.capacity.get(one).saturating_sub(others));
+                let want = raised.get(one);
+                let most = self.capacity.get(one).saturating_sub(others);
                 (want > most).then(|| {
                     format!(
                         "{} requested, but only {} available; other accounts use or reserve {}",

@@ -53,13 +53,14 @@ async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Reply<Te
     let all = hosts(&cx)?.seen(&cx.directory.local_view())?;
     let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
     let others: BTreeMap<_, _> = others.map(|host| (host.record.az, host.record.address)).collect();
-    let (now, build) = (cx.env.clock.machine(), build::own().into());
+    let now = cx.env.clock.machine();
+    let build = build::own().into();
     Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
 }
 
 async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enrolled> {
-    let (Invitation { az, roles, .. }, hosts) =
-        (invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?, hosts(&cx)?);
+    let Invitation { az, roles, .. } = invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?;
+    let hosts = hosts(&cx)?;
     check(&enrol).map_err(Failure::invalid)?;
     let Enrol { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
     let group = cx.directory.replica().status();
@@ -92,7 +93,8 @@ async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enr
         domains: hosts.config.domains.clone(),
     };
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
-    let (invitation, record) = (digest(invitation.0.as_bytes()), Box::new(record));
+    let invitation = digest(invitation.0.as_bytes());
+    let record = Box::new(record);
     let command = match cx.directory.replica().version() >= format::V12 {
         true => HostCommand::EnrolHostV12 { invitation, name, record },
         false => HostCommand::EnrolHost { invitation, name, record },

@@ -69,7 +69,8 @@ async fn invite(
     State(cx): State<Context>,
     Body(Invite { az, roles, seconds, worker }): Body<Invite>,
 ) -> Result<(StatusCode, Json<Invited>), Failure> {
-    let (hosts, blueprints) = (hosts(&cx)?, &cx.provisioner.blueprints);
+    let hosts = hosts(&cx)?;
+    let blueprints = &cx.provisioner.blueprints;
     if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
         return Err(Failure::invalid(format!(
             "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
@@ -88,7 +89,8 @@ async fn invite(
     }
     let fingerprint =
         tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA file contains no certificate"))?;
-    let (token, expires_at) = (secrets::secret(&cx.env.rng), cx.env.clock.wall().plus(Duration::from_secs(seconds)));
+    let token = secrets::secret(&cx.env.rng);
+    let expires_at = cx.env.clock.wall().plus(Duration::from_secs(seconds));
     let digest = digest(token.as_bytes());
     let command = match cx.directory.replica().version() >= format::V12 {
         true => HostCommand::InviteHostV12 { digest, az, roles, seconds, worker },
@@ -105,7 +107,8 @@ async fn list(State(cx): State<Context>) -> Reply<Vec<Host>> {
 }
 
 async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
-    let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(cx)).await?);
+    let name: HostName = extract::id(&name)?;
+    let Json(all) = list(State(cx)).await?;
     Ok(Json(all.into_iter().find(|host| host.name == name).ok_or(Refusal::NoSuchHost(name))?))
 }
 

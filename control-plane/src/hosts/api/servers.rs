@@ -24,7 +24,8 @@ fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
 }
 
 pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerReport>) -> Reply<ServerOrders> {
-    let (server, known) = (report.server.clone(), report.known_tag.take());
+    let server = report.server.clone();
+    let known = report.known_tag.take();
     let is_worker = matches!(server, Server::Worker { .. });
     if caller::name() == WORKERS && !is_worker {
         return Err(Failure::forbidden("the workers' token can report only on workers"));

@@ -225,8 +225,10 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
 fn only_the_command_of_format_12_enrols_more_than_512_hosts() {
     let mut fleet = Fleet::default();
     for n in 0..=512_u32 {
-        let (invitation, name): (_, HostName) = (n.to_string(), format!("h{n}").parse().expect("a label"));
-        let (address, machine) = (n.to_be_bytes().into(), Machine::default());
+        let invitation = n.to_string();
+        let name: HostName = format!("h{n}").parse().expect("a label");
+        let address = n.to_be_bytes().into();
+        let machine = Machine::default();
         let record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..record(1) });
         fleet.invite(&invitation);
         if n == 512 {
@@ -240,7 +242,8 @@ fn only_the_command_of_format_12_enrols_more_than_512_hosts() {
 fn the_worker_role_keeps_its_encoding() {
     let role = WorkerRole { region: Some("r".into()) };
     assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
-    let (digest, worker) = ("d".into(), Some(role));
+    let digest = "d".into();
+    let worker = Some(role);
     let invite = HostCommand::InviteHostV12 { digest, az: az(1), roles: Roles::default(), seconds: 9, worker };
     assert_eq!(
         hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
@@ -251,7 +254,8 @@ fn the_worker_role_keeps_its_encoding() {
 #[tokio::test(start_paused = true)]
 async fn every_host_of_the_largest_fleet_is_heard_and_can_have_its_turn() {
     let reports = Reports::new(SILENT_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
-    let (mut all, mut cells) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut cells = Vec::new();
     for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
         let (hosts, cell) = serving();
         for (Seen { mut record, report, .. }, n) in hosts.into_iter().zip(1..=3) {

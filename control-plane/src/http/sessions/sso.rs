@@ -77,7 +77,8 @@ impl SsoConfig {
             let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
             return Err(Failure::unauthenticated(message));
         }
-        let (audiences, party) = (claims.values("aud"), claims.values("azp"));
+        let audiences = claims.values("aud");
+        let party = claims.values("azp");
         let issued_to = if party.is_empty() { &audiences } else { &party };
         if !audiences.contains(&self.client_id) || *issued_to != [self.client_id.as_str()] {
             return Err(Failure::unauthenticated(format!(
@@ -90,7 +91,8 @@ impl SsoConfig {
 
     /// The name and the highest role of the person in a verified ID token.
     pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), Failure> {
-        let (name, claim) = (self.name(claims)?, self.groups_claim.clone());
+        let name = self.name(claims)?;
+        let claim = self.groups_claim.clone();
         let mut groups = claims.values(&claim);
         let Some(role) = self.highest_role(&groups) else {
             let found = if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };

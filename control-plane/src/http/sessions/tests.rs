@@ -79,7 +79,8 @@ struct Provider {
 
 impl Provider {
     async fn start() -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
         let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).expect("a key");
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
@@ -136,7 +137,8 @@ async fn a_person_gets_the_highest_mapped_role_and_an_unambiguous_name() {
 
 #[tokio::test]
 async fn an_id_token_is_refused_with_the_reason() {
-    let (provider, other) = (Provider::start().await, Provider::start().await);
+    let provider = Provider::start().await;
+    let other = Provider::start().await;
     let wrong_issuer = Provider { config: provider.config.clone(), env: other.env, key: other.key };
     for (signer, changes, reason) in [
         (&wrong_issuer, json!({}), "invalid signature"),

@@ -34,7 +34,9 @@ fn node() -> CellNode {
 }
 
 fn replacement() -> Replacement {
-    let (old, new, since) = (NodeId(1), NodeId(4), Timestamp(300));
+    let old = NodeId(1);
+    let new = NodeId(4);
+    let since = Timestamp(300);
     Replacement { old, new, planned: Some(node()), step: ReplaceStep::Repairing, since }
 }
 
@@ -43,7 +45,11 @@ fn limits() -> AccountLimits {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (account, key, cell, claim, bucket) = (account(), key(), cell(), ClaimId(7), || "abc".to_owned());
+    let account = account();
+    let key = key();
+    let cell = cell();
+    let claim = ClaimId(7);
+    let bucket = || "abc".to_owned();
     let create = CreateAccount {
         account,
         display_name: "n".into(),
@@ -82,7 +88,9 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn refusals() -> Vec<(&'static str, Refusal)> {
-    let (account, key, cell) = (account(), key(), cell());
+    let account = account();
+    let key = key();
+    let cell = cell();
     let text = || "t".to_owned();
     let exists = Refusal::CellExists { cell: cell.clone(), blueprint: text(), blueprint_hash: text() };
     let under_way = Refusal::ReplacementUnderWay { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
@@ -114,7 +122,10 @@ fn refusals() -> Vec<(&'static str, Refusal)> {
 }
 
 fn changes() -> Vec<(&'static str, Change)> {
-    let (account, key, cell, bucket) = (account(), key(), cell(), || "abc".to_owned());
+    let account = account();
+    let key = key();
+    let cell = cell();
+    let bucket = || "abc".to_owned();
     let node = node();
     let route = NodeRoute { node: node.node, az: node.az, s3: node.s3 };
     vec![
@@ -157,7 +168,8 @@ impl Lines {
     }
 
     fn records(&mut self) {
-        let (created, since) = (Timestamp(300), Timestamp(301));
+        let created = Timestamp(300);
+        let since = Timestamp(301);
         let record = Account {
             display_name: "n".into(),
             email: "n@e".into(),
@@ -192,7 +204,8 @@ impl Lines {
         };
         self.add("Cell", &record);
         self.add("Unsettled", &());
-        let (last_claim, time) = (ClaimId(7), created);
+        let last_claim = ClaimId(7);
+        let time = created;
         self.add("Meta", &Meta { routing_version: 9, last_claim, time, accounts: 1, buckets: 2, cells: 3 });
     }
 }

@@ -25,7 +25,9 @@ fn tombstones_and_holds_have_the_bytes_they_were_released_with() {
     }
     lines.add("Hold", &Hold { unheard: [cell()].into() });
     lines.command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(Deleted::Account)]));
-    let (account, epoch, copy) = (account(), Epoch(2), CopyRecord::of_standby(Epoch(1), Phase::Following, None));
+    let account = account();
+    let epoch = Epoch(2);
+    let copy = CopyRecord::of_standby(Epoch(1), Phase::Following, None);
     let placeholder = AdoptedCell {
         cell: cell(),
         blueprint: String::new(),

@@ -20,7 +20,8 @@ use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 
 #[test]
 fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
-    let (mut lines, roles) = (Lines::default(), Roles { control_plane: true, router: false });
+    let mut lines = Lines::default();
+    let roles = Roles { control_plane: true, router: false };
     let name = || "h1".parse::<HostName>().expect("a label");
     let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
         .map(|desired| Placed { node: node("c1", 2), desired })
@@ -50,7 +51,9 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
 }
 
 fn of_rollouts(lines: &mut Lines) {
-    let (cell, process, why) = (|| "c1".parse::<CellId>().expect("a label"), || "c1-1".to_owned(), || "w".to_owned());
+    let cell = || "c1".parse::<CellId>().expect("a label");
+    let process = || "c1-1".to_owned();
+    let why = || "w".to_owned();
     let first = [Wave::NewCell { cell: cell(), like: cell() }, Wave::FirstNode { cell: cell(), process: process() }];
     let others = [Wave::Cells(vec![cell()]), Wave::OtherCells, Wave::Routers, Wave::ControlPlane];
     let instance = Some(Instance { pid: 7, start_ticks: 8, boot: "b".into() });
@@ -70,7 +73,8 @@ fn of_rollouts(lines: &mut Lines) {
     ] {
         lines.add(&format!("BuildRollout.{name}"), &BuildRollout { state, ..rollout(Vec::new()) });
     }
-    let (at, certificate) = (Timestamp(300), Some("d".into()));
+    let at = Timestamp(300);
+    let certificate = Some("d".into());
     let proof = Proof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), at, certificate };
     lines.add("Proofs", &Proofs(vec![proof.clone()]));
     for (name, command) in [

@@ -30,8 +30,9 @@ fn text(text: &str) -> Option<String> {
 }
 
 fn add_standbys(lines: &mut Lines, account: AccountId) {
-    let (in_sync, epoch, room) =
-        (Some(InSync { position: 1, at: AT }), Epoch(2), Figures { accounts: 1, bytes: 2, objects: 3, requests: 4 });
+    let in_sync = Some(InSync { position: 1, at: AT });
+    let epoch = Epoch(2);
+    let room = Figures { accounts: 1, bytes: 2, objects: 3, requests: 4 };
     for phase in [Phase::Deposed, Phase::Clearing, Phase::Copying, Phase::Following] {
         lines.add(&format!("CopyRecord.{phase:?}"), &CopyRecord::of_standby(epoch, phase, in_sync));
     }
@@ -49,7 +50,8 @@ fn add_standbys(lines: &mut Lines, account: AccountId) {
         };
         lines.add(&format!("MoveRecord.{purpose:?}"), &record);
     }
-    let (position, unsent) = (Some(vec![1]), Some((3, text("w"))));
+    let position = Some(vec![1]);
+    let unsent = Some((3, text("w")));
     lines.add("FailoverRecord", &FailoverRecord { to: cell(), epoch, at: AT, in_sync, position, pages: 4, unsent });
     let changes =
         vec![UnsentChange { at: AT, what: "w".into(), bucket: text("b"), name: text("n"), version: text("v") }];
@@ -109,8 +111,8 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         ended: Some(AT),
         outcome: outcome.clone(),
     };
-    let (scopes, last_drill) =
-        (vec![BackupScope::Account(account), BackupScope::Cell(cell()), BackupScope::All], Some((AT, text("w"))));
+    let scopes = vec![BackupScope::Account(account), BackupScope::Cell(cell()), BackupScope::All];
+    let last_drill = Some((AT, text("w")));
     let last_good_drill = Some(restore(Restored::Drill { to: None }));
     lines.add(
         "BackupPlan",
@@ -146,7 +148,8 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
 
 #[test]
 fn everything_that_version_11_brought_has_the_bytes_it_was_released_with() {
-    let (mut lines, account) = (Lines::default(), AccountId::new(AccountId::FIRST).expect("in range"));
+    let mut lines = Lines::default();
+    let account = AccountId::new(AccountId::FIRST).expect("in range");
     add_standbys(&mut lines, account);
     add_backups(&mut lines, account);
     lines.assert_version(11);

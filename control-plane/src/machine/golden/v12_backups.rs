@@ -7,7 +7,8 @@ use bulkhead_model::Timestamp;
 
 #[test]
 fn the_markers_of_backups_have_the_bytes_they_were_released_with() {
-    let (mut lines, account) = (Lines::default(), account());
+    let mut lines = Lines::default();
+    let account = account();
     lines.command("ReplaceBackup", BackupCommand::ReplaceBackup { account });
     lines.command("KeepDrill", BackupCommand::KeepDrill { account });
     let backup = AccountBackup { account_id: account, last: None, due: Timestamp(300), why: None };

@@ -23,7 +23,9 @@ pub(super) fn quota() -> Quota {
 }
 
 fn certified() -> Certified {
-    let (blueprint_hash, build, digest) = ("h".into(), "0.1.0".into(), "d".into());
+    let blueprint_hash = "h".into();
+    let build = "0.1.0".into();
+    let digest = "d".into();
     Certified { blueprint_hash, build, digest, issued: Timestamp(300), expires: Timestamp(301) }
 }
 
@@ -43,7 +45,10 @@ pub(super) fn place() -> PlaceAccount {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (account, key, cell, name) = (account(), key(), cell(), || "n".to_owned());
+    let account = account();
+    let key = key();
+    let cell = cell();
+    let name = || "n".to_owned();
     let answer = Some(Answered { status: 201, body: "b".into() });
     let request = Command::RequestCell {
         cell: cell.clone(),
@@ -87,7 +92,9 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn refusals() -> Vec<(&'static str, Refusal)> {
-    let (account, cell, text) = (account(), cell(), || "t".to_owned());
+    let account = account();
+    let cell = cell();
+    let text = || "t".to_owned();
     vec![
         ("CellMoved", Refusal::CellMoved { cell: cell.clone(), state: text() }),
         ("CellHasAccounts", Refusal::CellHasAccounts { cell: cell.clone(), accounts: 2 }),
@@ -155,7 +162,8 @@ pub(super) fn certifying(vouched: Vouched) -> Cell {
 }
 
 fn records(lines: &mut Lines) {
-    let (created, since) = (Timestamp(300), Timestamp(301));
+    let created = Timestamp(300);
+    let since = Timestamp(301);
     lines.add("Account", &suspended(created, since));
     lines.add("Key", &Key { account: account(), state: KeyState::Active, created, disabled: true });
     for (name, vouched) in [("Cell.Waived", Vouched::Waived), ("Cell.By", Vouched::By(certified()))] {
@@ -168,10 +176,15 @@ fn records(lines: &mut Lines) {
         ("Operation.DismantleCell", OperationKind::DismantleCell, OperationState::Succeeded),
         ("Operation.PurgeAccount", OperationKind::PurgeAccount, OperationState::Failed { why: "w".into() }),
     ] {
-        let (target, by) = ("c1".into(), "ci".into());
+        let target = "c1".into();
+        let by = "ci".into();
         lines.add(name, &OperationRecord { kind, target, state, steps: vec![step.clone()], began: created, by });
     }
-    let (who, what, target, before, after) = ("ci".into(), "SetLimits".into(), "t".into(), None, Some("{}".into()));
+    let who = "ci".into();
+    let what = "SetLimits".into();
+    let target = "t".into();
+    let before = None;
+    let after = Some("{}".into());
     lines.add("Audit", &AuditRecord { at: created, who, what, target, before, after });
     lines.add("Token", &TokenRecord { role: Role::ReadOnly, digest: "d".into(), created });
     let answer = Some(Answered { status: 201, body: "b".into() });

@@ -70,7 +70,8 @@ fn steps() -> Vec<(&'static str, RecoveryStep)> {
 }
 
 fn reservations() -> Vec<(&'static str, Command)> {
-    let (account, reserved) = (account(), figures());
+    let account = account();
+    let reserved = figures();
     vec![
         ("PlaceAccountReserving", Command::PlaceAccountReserving { place: place(), defaults: vec![quota()], reserved }),
         ("CapRequests", Command::CapRequests { account, limits: limits() }),
@@ -80,7 +81,9 @@ fn reservations() -> Vec<(&'static str, Command)> {
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let (account, cell, bucket) = (account(), cell(), "abc".to_owned());
+    let account = account();
+    let cell = cell();
+    let bucket = "abc".to_owned();
     vec![
         ("SoftDeleteAccount", Command::SoftDeleteAccount { account, keep_seconds: 300 }),
         ("RestoreAccount", Command::UndeleteAccount { account }),
@@ -114,7 +117,8 @@ fn everything_that_version_7_brought_has_the_bytes_it_was_released_with() {
     ] {
         lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
     }
-    let (at, until) = (Timestamp(300), Timestamp(301));
+    let at = Timestamp(300);
+    let until = Timestamp(301);
     lines.add("Account.Deleted", &Account { state: AccountState::Deleted, ..suspended(at, until) });
     lines.add("Cell.Lost", &Cell { state: CellState::Lost, ..certifying(Vouched::Waived) });
     lines.add("Deletion", &Deletion { until, was: AccountState::Suspended });

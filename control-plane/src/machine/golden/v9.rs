@@ -24,7 +24,10 @@ fn add_records(lines: &mut Lines) {
     ] {
         let to = "c2".parse().expect("a label");
         let state = Move { from: cell(), to, began: Epoch(2), epoch: Epoch(4), keeps: Some(Epoch(1)), step };
-        let (began, since, by, trouble) = (Timestamp(1), Timestamp(2), "ci".into(), Some("t".into()));
+        let began = Timestamp(1);
+        let since = Timestamp(2);
+        let by = "ci".into();
+        let trouble = Some("t".into());
         let record = MoveRecord {
             state,
             room: ROOM,
@@ -49,7 +52,8 @@ fn add_records(lines: &mut Lines) {
 fn everything_that_version_9_brought_has_the_bytes_it_was_released_with() {
     let mut lines = Lines::default();
     add_records(&mut lines);
-    let (account, began) = (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(2));
+    let account = AccountId::new(AccountId::FIRST).expect("in range");
+    let began = Epoch(2);
     let advance = |event| MoveCommand::AdvanceMove { account, seen: Epoch(1), event, keep_seconds: 300 };
     for (name, command) in [
         ("BeginMove", MoveCommand::BeginMove { account, to: cell(), seen: ROOM, holds: Figures::default() }),

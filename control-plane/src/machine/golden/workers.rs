@@ -9,7 +9,8 @@ use bulkhead_model::{AccountId, Timestamp};
 
 #[test]
 fn workers_have_the_bytes_they_were_released_with() {
-    let (mut lines, admin) = (Lines::default(), ([127, 0, 0, 1], 1).into());
+    let mut lines = Lines::default();
+    let admin = ([127, 0, 0, 1], 1).into();
     let record = WorkerRecord { region: Some("r".into()), admin, build: "b".into(), down_since: Some(Timestamp(300)) };
     lines.add("WorkerRecord", &record);
     lines.command("NoteWorker", WorkerCommand::NoteWorker { name: "w".into(), record });

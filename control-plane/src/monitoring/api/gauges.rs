@@ -20,11 +20,13 @@ pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
 }
 
 fn sample(cx: &Context) -> Result<(), StoreError> {
-    let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
+    let view = cx.directory.local_view();
+    let now = cx.env.clock.wall();
     let mut cells = read::cells(&view)?;
     cells.retain(|(_, record)| cell::is_routed(&record.state));
     for (probed, (id, record)) in slo::of_cells(&view, &cells, now)?.into_iter().zip(cells) {
-        let (name, is_down) = (("cell", id.to_string()), cx.watch.outage(&id).is_some());
+        let name = ("cell", id.to_string());
+        let is_down = cx.watch.outage(&id).is_some();
         let ready = cx.watch.of(&id).filter(|_| !is_down).map_or(0, |seen| seen.ready);
         let labels = [name.clone()];
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);

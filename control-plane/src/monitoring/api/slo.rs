@@ -13,18 +13,22 @@ use bulkhead_replica::{Reader, StoreError};
 use std::collections::{BTreeMap, btree_map::Entry};
 
 pub async fn of_fleet(State(cx): State<Context>) -> Reply<SloReport> {
-    let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
+    let view = cx.directory.view().await?;
+    let now = cx.env.clock.wall();
     let cells = of_cells(&view, &read::cells(&view)?, now)?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
 pub async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<SloReport> {
-    let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
+    let view = cx.directory.view().await?;
+    let now = cx.env.clock.wall();
     let record = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let home = read::cell(&view, &record.cell)?.ok_or_else(|| Refusal::NoSuchCell(record.cell.clone()))?;
-    let (probed, allowed) = (of_cell(&view, &record.cell, &home, now)?, objectives(&view, &home)?.failures_allowed());
+    let probed = of_cell(&view, &record.cell, &home, now)?;
+    let allowed = objectives(&view, &home)?.failures_allowed();
     drop(view);
-    let (from, next_hour) = (window_start(now), Timestamp((now.0 + 1).next_multiple_of(3_600_000)));
+    let from = window_start(now);
+    let next_hour = Timestamp((now.0 + 1).next_multiple_of(3_600_000));
     let used = cx.cells.used_by(&record.cell, id, &AskUsage { bounds: vec![from, next_hour] }).await?;
     let traffic = used.sum().first().map(|period| period.traffic).unwrap_or_default();
     let availability = Budget::new(allowed, traffic.requests(), traffic.faults);
@@ -34,7 +38,8 @@ pub async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Rep
 
 /// The budgets of the cells that routers know. Each blueprint is parsed once.
 pub fn of_cells(view: &dyn Reader, cells: &[(CellId, Cell)], now: Timestamp) -> Result<Vec<CellSlo>, StoreError> {
-    let (mut parsed, mut reports) = (BTreeMap::new(), Vec::new());
+    let mut parsed = BTreeMap::new();
+    let mut reports = Vec::new();
     for (id, record) in cells.iter().filter(|(_, record)| cell::is_routed(&record.state)) {
         let slo = match parsed.entry(&record.blueprint_hash) {
             Entry::Occupied(known) => known.into_mut(),

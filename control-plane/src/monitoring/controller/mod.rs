@@ -31,7 +31,8 @@ impl Job for CheckHealth {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let health = look(&self.0).await.inspect_err(|error| {
             // The metrics must not keep the last good result.
-            let (at, found) = (self.0.env.clock.wall(), rules::unknown("control plane", error.to_string()));
+            let at = self.0.env.clock.wall();
+            let found = rules::unknown("control plane", error.to_string());
             tell(&Health {
                 at,
                 asked: String::new(),

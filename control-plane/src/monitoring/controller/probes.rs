@@ -78,7 +78,8 @@ async fn keep_probing(cx: Context, client: Client, id: CellId, every: Duration) 
     // A new cell with the same name has another secret.
     let is_probed = |now: &Cell| cell::is_routed(&now.state) && now.created == first.created;
     while cx.directory.local_cells()?.get(&id).is_some_and(is_probed) {
-        let (routers, began) = (cx.expiries.routers(), cx.env.clock.now());
+        let routers = cx.expiries.routers();
+        let began = cx.env.clock.now();
         if routers.is_empty() {
             break;
         }
@@ -180,13 +181,15 @@ impl Prober {
     /// Makes the requests at one address. Those after a failure count as failed, so that a bad round weighs
     /// as much as a good one.
     async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<Outcome> {
-        let (clock, bucket) = (&self.cx.env.clock, probe::bucket(&self.cell));
+        let clock = &self.cx.env.clock;
+        let bucket = probe::bucket(&self.cell);
         let key = address.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
         let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
-        let (deadline, mut outcomes) = (clock.now() + PROBE_TIMEOUT, Vec::new());
+        let deadline = clock.now() + PROBE_TIMEOUT;
+        let mut outcomes = Vec::new();
         for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(STEPS).zip(objectives) {
             let began = clock.now();
             let answer = object.request(kind).send(signer, &self.client, address, clock.wall(), deadline - began).await;
@@ -214,14 +217,15 @@ impl Prober {
     /// Counts a round. The directory learns at once when something goes wrong, and when that ends.
     async fn note(&mut self, outcomes: Vec<Outcome>) {
         let count = |is: fn(&&Outcome) -> bool| outcomes.iter().filter(is).count() as u64;
-        let (failed, slow) =
-            (count(|one| matches!(one, Outcome::Failed(_))), count(|one| matches!(one, Outcome::Slow(_))));
+        let failed = count(|one| matches!(one, Outcome::Failed(_)));
+        let slow = count(|one| matches!(one, Outcome::Slow(_)));
         let repeated = count(|one| matches!(one, Outcome::StillFailing(_)));
         // The directory recognises an uncounted failure only from format 12, and only in a note without slow requests.
         let is_recognised =
             slow + self.unnoted.counts.slow == 0 && self.cx.directory.replica().version() >= format::V12;
         let uncounted = if is_recognised { repeated } else { 0 };
-        let (requests, failed) = (outcomes.len() as u64 - uncounted, failed + repeated - uncounted);
+        let requests = outcomes.len() as u64 - uncounted;
+        let failed = failed + repeated - uncounted;
         for (outcome, count) in [("good", requests - failed - slow), ("slow", slow), ("failed", failed)] {
             metrics::counter!("bulkhead_probe_requests_total", "cell" => self.cell.to_string(), "outcome" => outcome)
                 .increment(count);
@@ -240,9 +244,11 @@ impl Prober {
                 .lock()
                 .as_ref()
                 .and_then(|health| cause(health, &self.cell, failed + repeated > 0));
-            (self.unnoted.symptom, self.unnoted.cause) = (Some(symptom), cause.map(short));
+            self.unnoted.symptom = Some(symptom);
+            self.unnoted.cause = cause.map(short);
         }
-        let (now, is_well) = (self.cx.env.clock.now(), self.unnoted.symptom.is_none());
+        let now = self.cx.env.clock.now();
+        let is_well = self.unnoted.symptom.is_none();
         if is_well && self.noted_well.is_some_and(|at| now < at + PROBES_NOTED_EVERY) {
             return;
         }
@@ -297,7 +303,8 @@ mod tests {
 
     async fn prober(world: &World, cell: &str) -> Prober {
         assert!(world.cx.directory.reads(format::V8).await);
-        let (client, id) = (Client::new(None, None), cell.parse().expect("a label"));
+        let client = Client::new(None, None);
+        let id = cell.parse().expect("a label");
         Prober::new(world.cx.clone(), client, id, &world.record(cell)).expect("readable")
     }
 
@@ -347,7 +354,8 @@ mod tests {
         assert!(world.cx.directory.reads(format::V12).await);
         let mut prober = prober(&world, "c1").await;
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        (prober.signer, prober.routers.failing) = (Some(Signer::of_probes("secret".into())), Some(routers[2]));
+        prober.signer = Some(Signer::of_probes("secret".into()));
+        prober.routers.failing = Some(routers[2]);
         prober.round(&routers).await;
         for (other, failed) in [(Outcome::Good, 8), (Outcome::Slow("slow".into()), 9)] {
             prober.note(vec![other, Outcome::StillFailing("503".into())]).await;
@@ -360,7 +368,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_that_could_not_be_recorded_is_recorded_with_the_next_round() {
-        let (down, up) = (World::start().await, World::start().await);
+        let down = World::start().await;
+        let up = World::start().await;
         let mut prober = prober(&down, "c1").await;
         down.cx.directory.replica().shutdown().await;
         prober.note(vec![Outcome::Failed("503".into())]).await;

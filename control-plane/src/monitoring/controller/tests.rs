@@ -70,7 +70,8 @@ async fn three_nodes(world: &World, shared: &Arc<Mutex<Nodes>>) -> Cell {
     for node in 1..=3 {
         let shared = Arc::clone(shared);
         let routes = Router::new().fallback(async move |uri: Uri| {
-            let (mut nodes, call) = (shared.lock(), uri.path().trim_start_matches("/admin/v1/"));
+            let mut nodes = shared.lock();
+            let call = uri.path().trim_start_matches("/admin/v1/");
             nodes.calls.extend(matches!(call, "summary" | "status").then(|| format!("{call} {node}")));
             match call {
                 _ if nodes.unreachable.contains(&node) => StatusCode::BAD_GATEWAY.into_response(),
@@ -93,7 +94,9 @@ async fn three_nodes(world: &World, shared: &Arc<Mutex<Nodes>>) -> Cell {
 
 #[tokio::test]
 async fn a_summary_is_one_call_and_only_a_direct_call_shows_that_a_node_is_down() {
-    let (world, shared, cell) = (World::start().await, Arc::default(), id("c1"));
+    let world = World::start().await;
+    let shared = Arc::default();
+    let cell = id("c1");
     let record = three_nodes(&world, &shared).await;
     for (turn, summarised, unreachable, calls, silent) in [
         (0, vec![1, 2, 3], vec![], "summary 1", 0),
@@ -122,11 +125,13 @@ async fn problems(world: &World, kind: Kind) -> Vec<String> {
 
 #[tokio::test]
 async fn a_hung_cell_delays_neither_health_nor_the_observation_of_other_cells() {
-    let (mut world, hung) = (World::start().await, std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let mut world = World::start().await;
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     world.admin = hung.local_addr().expect("bound");
     world.add_cell("c0", "us-east-1", 100).await;
     assert!(problems(&world, Kind::HealthUnknown).await.contains(&"cell c0".into()));
-    let (mut job, mut seen) = (ObserveCells::new(world.cx.clone()), Vec::new());
+    let mut job = ObserveCells::new(world.cx.clone());
+    let mut seen = Vec::new();
     let began = world.cx.env.clock.now();
     while seen.len() < 2 {
         assert_eq!(world.cx.watch.outage(&id("c0")), None, "c1 has waited for the timeout of c0");
@@ -174,11 +179,13 @@ async fn a_backup_becomes_late_with_time_or_a_new_plan_although_its_record_is_un
 
 #[tokio::test]
 async fn health_follows_a_standby_until_it_can_take_over() {
-    let ((world, account), none) = (with_account().await, Figures::default());
+    let (world, account) = with_account().await;
+    let none = Figures::default();
     world.add_cell("c2", "us-east-1", 100).await;
     world.propose(StandbyCommand::AddStandby { account, cell: id("c2"), seen: none, holds: none }).await;
     for (from, to, behind) in [(Phase::Clearing, Phase::Copying, 1), (Phase::Copying, Phase::Following, 0)] {
-        let (cell, seen) = (id("c2"), (Epoch(1), from));
+        let cell = id("c2");
+        let seen = (Epoch(1), from);
         world.propose(StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble: None }).await;
         assert_eq!(problems(&world, Kind::StandbyBehind).await.len(), behind);
     }

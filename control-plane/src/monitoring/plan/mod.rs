@@ -26,7 +26,8 @@ use std::{
 
 /// The current problems. Calls only cells that are new or have new nodes, and waits only briefly for them.
 pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
-    let (all, mut calls) = (cx.directory.local_cells()?, Vec::new());
+    let all = cx.directory.local_cells()?;
+    let mut calls = Vec::new();
     for (id, record) in all.iter() {
         if calls.len() < UNOBSERVED_CELLS_ASKED
             && cells::is_observed(record)
@@ -45,7 +46,8 @@ pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
 fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     // Held throughout, so that an older result cannot replace a newer one.
     let mut indexes = cx.health.protection.lock();
-    let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
+    let view = cx.directory.local_view();
+    let now = cx.env.clock.wall();
     let all = read::cells(&view)?;
     let running: Vec<_> = all.iter().filter(|(_, of)| cells::is_observed(of)).collect();
     let mut found = of_control_plane(cx, &running, &heard(cx, &view)?, now);
@@ -126,11 +128,9 @@ fn of_write_offs(cx: &Context, view: &dyn Reader) -> Result<Vec<Found>, StoreErr
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
 fn heard(cx: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
-    let (removed, hosts, mut heard) = (
-        read::hosts::all_removed(view)?,
-        cx.provisioner.hosts().map(|hosts| hosts.index()).transpose()?.unwrap_or_default(),
-        cx.expiries.heard(),
-    );
+    let removed = read::hosts::all_removed(view)?;
+    let hosts = cx.provisioner.hosts().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
+    let mut heard = cx.expiries.heard();
     let is_gone = |address| {
         removed.iter().any(|(_, host)| host.address == address)
             && !hosts.routers.iter().any(|(_, host)| host.address == address)
@@ -214,7 +214,8 @@ mod tests {
             tenants: String::new(),
             help: String::new(),
         };
-        let (first, later) = (Timestamp(1_000), Timestamp(9_000));
+        let first = Timestamp(1_000);
+        let later = Timestamp(9_000);
         let problems =
             lasting(vec![found(Severity::Warning, Kind::CopiesMissing, "7 copies are missing")], None, first);
         let before = Health { at: first, asked: String::new(), problems, backups: String::new() };

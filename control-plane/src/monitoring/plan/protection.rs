@@ -31,7 +31,9 @@ pub fn of_backups(
 ) -> Result<(Vec<Found>, Coverage), StoreError> {
     let plan = read::backups::plan(&directory.local_view())?;
     index_backups(known, directory, &plan)?;
-    let (view, index, mut found) = (directory.local_view(), &known.backups.1, Vec::new());
+    let view = directory.local_view();
+    let index = &known.backups.1;
+    let mut found = Vec::new();
     for account in index.late.due(now).take(PROBLEMS_MAX) {
         let record = backups::read::backup(&view, *account)?;
         found.extend(record.and_then(|record| protection::of_backup(&plan, &record, now)));
@@ -82,7 +84,9 @@ fn index_backups(known: &mut Protection, directory: &Directory, plan: &BackupPla
 /// Problems of standbys and kept copies. Also sets their gauge.
 pub fn of_copies(known: &mut Protection, directory: &Directory, now: Timestamp) -> Result<Vec<Found>, StoreError> {
     index_copies(known, directory)?;
-    let (view, index, mut found) = (directory.local_view(), &known.copies.1, Vec::new());
+    let view = directory.local_view();
+    let index = &known.copies.1;
+    let mut found = Vec::new();
     for (account, cell) in index.late.due(now).take(PROBLEMS_MAX) {
         if let Some(copy) = read::moves::copy(&view, *account, cell)? {
             found.extend(rules::of_copy(*account, cell, &copy, now));
@@ -108,7 +112,8 @@ fn index_copies(known: &mut Protection, directory: &Directory) -> Result<(), Sto
             *index = CopyIndex { drained: drained.clone(), ..CopyIndex::default() };
             return Ok(());
         };
-        let (id, copy) = (read::moves::copy_id(key)?, value.map(format::decode::<CopyRecord>).transpose()?);
+        let id = read::moves::copy_id(key)?;
+        let copy = value.map(format::decode::<CopyRecord>).transpose()?;
         let (account, cell) = id.clone();
         let deadline =
             copy.as_ref().and_then(|copy| protection::copy_deadline(account, &cell, copy, drained.contains(&cell)));

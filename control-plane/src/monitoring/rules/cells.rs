@@ -125,8 +125,8 @@ pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp
             && (one.subject == subject || one.kind == Kind::RouterDown)
     };
     let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
-    let (what, help) =
-        (format!("probes are failing: {}", breach.symptom), "check `bulkhead slo` and the log of that router or node");
+    let what = format!("probes are failing: {}", breach.symptom);
+    let help = "check `bulkhead slo` and the log of that router or node";
     if probed.days.values().all(|day| day.failed == day.requests) {
         let help = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
         return Some(warning(Kind::ProbesFail, &subject, what, "not known; no probe has ever succeeded", help));
@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn failing_probes_are_an_outage_of_their_own_only_if_nothing_explains_them() {
         use crate::directory::command::probes::{Counts, ProbeNote};
-        let (cell, mut probed) = ("c1".parse().expect("a label"), Probed::default());
+        let cell = "c1".parse().expect("a label");
+        let mut probed = Probed::default();
         for at in [NOW.minus(crate::limits::PROBES_FAIL_AFTER), NOW] {
             probed.add(
                 at,

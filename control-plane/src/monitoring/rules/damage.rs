@@ -30,7 +30,8 @@ pub fn list_damaged(cell: &CellId, objects: &[DamagedObject], unavailable: &[Dam
                 "wait; if this persists, check that the account's other cells and the backup target are reachable",
             ),
         };
-        let (subject, what) = (format!("object {object}, in cell {cell}"), format!("damaged on all nodes; {what}"));
+        let subject = format!("object {object}, in cell {cell}");
+        let what = format!("damaged on all nodes; {what}");
         outage(Kind::DataUnreadable, &subject, what, "the object cannot be read", help)
     }));
     if objects.len() > DAMAGED_OBJECTS_SHOWN {

@@ -93,7 +93,8 @@ fn of_disk(node: &str, disk: &NodeDisk) -> Option<Found> {
 
 /// For a node with one disk, or with an older build that reports its disks as one.
 fn of_only_disk(node: &str, condition: &DiskCondition, slow: &[String]) -> Vec<Found> {
-    let (subject, replace) = (&format!("node {node}"), &format!("bulkhead node replace {node}"));
+    let subject = &format!("node {node}");
+    let replace = &format!("bulkhead node replace {node}");
     let failure = match condition {
         DiskCondition::Healthy => None,
         DiskCondition::Suspect { why } => Some(format!("its disk has failed before: {why}")),

@@ -46,7 +46,9 @@ pub struct Found {
 const NOTHING_YET: &str = "none while the other nodes are running";
 
 fn warning(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, help: impl Into<String>) -> Found {
-    let (subject, what, tenants) = (subject.to_owned(), what.into(), tenants.to_owned());
+    let subject = subject.to_owned();
+    let what = what.into();
+    let tenants = tenants.to_owned();
     Found { severity: Severity::Warning, kind, subject, what, tenants, help: help.into() }
 }
 

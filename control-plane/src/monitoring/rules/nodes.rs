@@ -26,7 +26,8 @@ pub struct NodeAnswers {
 
 /// Problems of one node. `replaced` says that another takes its place already.
 pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp) -> Vec<Found> {
-    let (name, node) = (format!("{cell}-{}", said.node), said.node);
+    let name = format!("{cell}-{}", said.node);
+    let node = said.node;
     let subject = format!("node {name}");
     let replace = format!("bulkhead node replace {cell}-{node}");
     let status = match &said.status {

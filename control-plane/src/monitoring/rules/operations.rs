@@ -21,7 +21,8 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
     // A wave may be watched for a day.
     let bake = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
     let patience = OPERATION_STUCK + Duration::from_secs(bake);
-    let (has_failed, has_stopped) = (StepKind::from_text(at) == StepKind::Blocked, last.plus(patience) < now);
+    let has_failed = StepKind::from_text(at) == StepKind::Blocked;
+    let has_stopped = last.plus(patience) < now;
     (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
         let minutes = now.0.saturating_sub(last.0) / 60_000;
         let what = if has_failed {
@@ -59,8 +60,10 @@ pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, n
 
 /// A move that does not go on. From its fence until it is settled, the account is not served.
 pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<Found> {
-    let (Move { from, to, step, .. }, trouble) = (&record.state, record.trouble.as_deref());
-    let (subject, help) = (format!("move of account {account} from {from} to {to}"), "bulkhead account moves");
+    let Move { from, to, step, .. } = &record.state;
+    let trouble = record.trouble.as_deref();
+    let subject = format!("move of account {account} from {from} to {to}");
+    let help = "bulkhead account moves";
     let what = format!("the move cannot go on: {}", trouble.unwrap_or("no worker is running it"));
     match step {
         Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "none", help)),

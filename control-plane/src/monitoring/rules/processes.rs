@@ -68,7 +68,8 @@ pub fn of_processes(
 
 /// A host that does not report, is out of service, or cannot do as it is told.
 pub fn of_host(host: &Host) -> Option<Found> {
-    let (name, details) = (&host.name, host.waits_for.join("; "));
+    let name = &host.name;
+    let details = host.waits_for.join("; ");
     let troubles = host.report.as_ref().is_some_and(|report| !report.troubles.is_empty());
     let (kind, what, help) = match host.state {
         HostState::Silent => (

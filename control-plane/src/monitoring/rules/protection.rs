@@ -133,7 +133,8 @@ impl Coverage {
         } else if self.selected == 0 {
             ("a target is set, but no account is backed up".to_owned(), "bulkhead backup start --all")
         } else if self.backed_up < self.selected {
-            let (missing, selected) = (self.selected - self.backed_up, self.selected);
+            let missing = self.selected - self.backed_up;
+            let selected = self.selected;
             (
                 format!("no backup in the target yet for {missing} of {}", text::count(selected, "selected account")),
                 "bulkhead backup list",
@@ -170,8 +171,10 @@ pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option
 
 /// An account whose last drill in the current target has failed. A good drill of another account says nothing about it.
 pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found> {
-    let (why, account) = (last.outcome.failed.as_ref().filter(|_| last.began >= plan.since)?, last.account_id);
-    let (what, help) = (format!("the latest drill failed: {why}"), format!("bulkhead backup drill {account}"));
+    let why = last.outcome.failed.as_ref().filter(|_| last.began >= plan.since)?;
+    let account = last.account_id;
+    let what = format!("the latest drill failed: {why}");
+    let help = format!("bulkhead backup drill {account}");
     Some(warning(Kind::DrillOld, format!("drills of account {account}"), what, &help))
 }
 
@@ -186,7 +189,8 @@ mod tests {
             "every_hours": 24, "full_days": 30, "keep_days": 30, "drill_days": 0}"#;
         let plan = BackupPlan { target: serde_json::from_str(target).expect("a target"), ..BackupPlan::default() };
         let is_reported_after = |age| {
-            let (at, cell) = (Timestamp(1), "c1".parse().expect("a label"));
+            let at = Timestamp(1);
+            let cell = "c1".parse().expect("a label");
             let last = Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written: 0 });
             let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), why: None };
             of_backup(&plan, &BackupRecord { backup, is_stopped: false, is_unusable: false }, at.plus(age)).is_some()

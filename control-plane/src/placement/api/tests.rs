@@ -134,8 +134,10 @@ async fn a_region_is_not_guessed_when_there_are_several() {
 #[tokio::test]
 async fn a_cell_of_version_1_is_in_the_region_of_the_configuration() {
     let world = World::start().await;
-    let (cell, nodes): (CellId, _) = ("c0".parse().expect("a label"), world.record("c1").nodes);
-    let (blueprint, blueprint_hash) = ("dev".to_owned(), world.record("c1").blueprint_hash);
+    let cell: CellId = "c0".parse().expect("a label");
+    let nodes = world.record("c1").nodes;
+    let blueprint = "dev".to_owned();
+    let blueprint_hash = world.record("c1").blueprint_hash;
     let home = world.cells_dir().join("c0");
     std::fs::create_dir_all(&home).expect("writable");
     std::fs::write(home.join("admin.token"), ADMIN).expect("writable");

@@ -191,7 +191,8 @@ impl Headroom {
     }
 
     fn expire_verified(&self) -> Result<(), StoreError> {
-        let (proofs, now) = (read::proofs(&self.directory.local_view())?, self.clock.wall());
+        let proofs = read::proofs(&self.directory.local_view())?;
+        let now = self.clock.wall();
         let mut verified = self.verified.lock();
         if verified.proofs != proofs || now >= verified.until {
             *verified = Verified { until: now.plus(CERTIFICATE_VERIFIED_FOR), proofs, cells: BTreeMap::new() };
@@ -268,7 +269,8 @@ impl Headroom {
     /// The request for the next cell, in this region; `None` without a valid blueprint.
     fn next_cell(&self, view: &dyn Reader, cells: &[(CellId, Cell)], region: &Region) -> Option<Command> {
         let name = next_name(cells);
-        let (blueprints, wanted) = (&self.provisioner.blueprints, &self.config.blueprint);
+        let blueprints = &self.provisioner.blueprints;
+        let wanted = &self.config.blueprint;
         let known = blueprints.in_use(wanted, view, cells);
         let found = known.and_then(|known| known.map_or_else(|| blueprints.feasible(wanted), Ok));
         let blueprint = match found {
@@ -282,7 +284,9 @@ impl Headroom {
             tracing::warn!("headroom is low, but the blueprint cannot be stamped until the control plane is upgraded");
             return None;
         }
-        let ((_, percent), floor, region) = (region.decisive(wanted), self.config.floor_percent, region.name.clone());
+        let (_, percent) = region.decisive(wanted);
+        let floor = self.config.floor_percent;
+        let region = region.name.clone();
         tracing::info!(cell = %name, region, percent, floor, "headroom is low; stamping the next cell");
         Some(Command::RequestCell {
             cell: name,

@@ -108,7 +108,8 @@ async fn a_cell_that_serves_nobody_is_down_gets_no_account_and_counts_for_nothin
 
 #[tokio::test]
 async fn commands_notice_that_a_cell_has_returned_since_the_last_observation() {
-    let (world, cell) = (World::start().await, "c1".parse().expect("a label"));
+    let world = World::start().await;
+    let cell = "c1".parse().expect("a label");
     let restart = async || {
         world.cell.lock().unready = true;
         holds(&world, 0).await;
@@ -379,7 +380,8 @@ async fn a_blueprint_with_newer_keys_is_stamped_only_after_the_control_plane_is_
         let world = World::start_at_format(version).await;
         let coded = include_str!("../../../../blueprints/dev-coded.toml");
         std::fs::write(world.dir.path().join("dev-coded.toml"), coded).expect("writable");
-        let (mut follow, view) = (headroom(&world, 50, 8), world.cx.directory.local_view());
+        let mut follow = headroom(&world, 50, 8);
+        let view = world.cx.directory.local_view();
         assert!(follow.next_cell(&view, &[], &Region::default()).is_some(), "dev has no newer keys");
         follow.config.blueprint = "dev-coded".into();
         assert_eq!(follow.next_cell(&view, &[], &Region::default()).is_some(), is_stamped, "format {version}");

@@ -26,7 +26,8 @@ pub fn headroom(
 ) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
     let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured } = &cx.headroom;
     let regions = by_region(view, all, &cx.watch, cx.env.clock.wall(), cx.provisioner.region(), configured)?;
-    let (mut rows, cells) = (Vec::new(), count(all));
+    let mut rows = Vec::new();
+    let cells = count(all);
     for (region, need) in regions::needs(&regions, configured, *floor, cells < *cells_max) {
         let (decisive, _) = region.decisive(configured);
         for (blueprint, percent) in region.blueprints() {

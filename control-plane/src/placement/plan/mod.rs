@@ -40,7 +40,8 @@ pub struct Reserved {
 pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
     let mut last = Refusal::NoCellFits { why: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
-        let (account, key) = (account::random_id(&cx.env.rng), secrets::access_key_id(&cx.env.rng));
+        let account = account::random_id(&cx.env.rng);
+        let key = secrets::access_key_id(&cx.env.rng);
         let Candidates { near, defaults, left_out, regions } = candidates(cx, account, wanted).await?;
         let place = command::PlaceAccount {
             account,
@@ -86,8 +87,10 @@ pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, F
 
 /// Capacity to reserve for a new account: as it says, and else its quota of bytes and objects. So what it was told that it may store is there.
 fn reservation(wanted: &CreateAccount) -> Figures {
-    let (reserve, quota) = (wanted.reserve, wanted.quota);
-    let (bytes, objects) = (reserve.bytes.or(quota.bytes), reserve.objects.or(quota.objects));
+    let reserve = wanted.reserve;
+    let quota = wanted.quota;
+    let bytes = reserve.bytes.or(quota.bytes);
+    let objects = reserve.objects.or(quota.objects);
     Reservation { bytes, objects, ..reserve }.into()
 }
 
@@ -101,7 +104,8 @@ async fn propose(
     defaults: Vec<Quota>,
 ) -> Result<(Done, bool), DirectoryError> {
     if !wanted.reserve.is_default() || cx.directory.reads(format::V7).await {
-        let (place, reserved) = (command::PlaceAccount { regions, ..place }, reservation(wanted));
+        let place = command::PlaceAccount { regions, ..place };
+        let reserved = reservation(wanted);
         let command = Command::PlaceAccountReserving { place, defaults, reserved };
         return Ok((cx.directory.propose(command).await?, true));
     }
@@ -133,7 +137,8 @@ async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) ->
     let regions = regions_of(cx, wanted, &known)?;
     refuse_if_too_large(&known, wants)?;
     let sort_cells = || {
-        let (mut eligible, mut left_out) = (Vec::new(), Vec::new());
+        let mut eligible = Vec::new();
+        let mut left_out = Vec::new();
         // Said once: it is the same for all cells.
         let mut hint = Some(RESERVE_LESS);
         for (id, cell) in &known {
@@ -176,7 +181,8 @@ async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) ->
     let far = eligible.into_iter().filter(|id| !near.contains(id));
     left_out.extend(far.map(|id| (id, "other cells come first on the hash ring".to_owned())));
     left_out.truncate(LEFT_OUT_MAX);
-    let (mut candidates, mut defaults) = (Vec::new(), Vec::new());
+    let mut candidates = Vec::new();
+    let mut defaults = Vec::new();
     for id in near {
         let Some((_, cell)) = known.iter().find(|(known, _)| *known == id) else { continue };
         defaults.push(default_quota(cx, &view, &id, cell, wanted)?);
@@ -250,7 +256,8 @@ pub async fn unfit(
     let unseen = of().filter(|(id, _)| cx.watch.of(id).is_none());
     join_all(unseen.map(|(id, cell)| cx.watch.look(&cx.cells, id, cell))).await;
     let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
-    let (mut unfit, mut fit) = (Vec::new(), Vec::new());
+    let mut unfit = Vec::new();
+    let mut fit = Vec::new();
     for (id, cell) in of() {
         let why = match (cells::closed(cx, id, cell), cx.watch.of(id).map(|seen| seen.build)) {
             (Some(closed), _) => Some(closed),

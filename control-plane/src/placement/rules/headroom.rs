@@ -28,7 +28,8 @@ pub fn follow(state: &CellState, load: &Load) -> Option<CellState> {
     let scarcest = load.scarcest();
     match state {
         CellState::Active if scarcest.free == 0 => {
-            let (used, of) = (load.used.get(scarcest.dimension), scarcest.of);
+            let used = load.used.get(scarcest.dimension);
+            let of = scarcest.of;
             let why = format!(
                 "it has reached its soft limit ({} used, limit {})",
                 amount(scarcest.dimension, used),

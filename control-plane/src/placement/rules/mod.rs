@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_ring_that_is_kept_answers_as_a_new_one() {
-        let (ring, fleet) = (Ring::of(&fleet(8)), fleet(8));
+        let ring = Ring::of(&fleet(8));
+        let fleet = fleet(8);
         assert!(ring.is_of(&fleet) && !ring.is_of(&fleet[1..]));
         for id in 0..200 {
             let id = account(AccountId::FIRST + id * 4_321_987);

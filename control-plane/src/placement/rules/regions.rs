@@ -96,7 +96,8 @@ pub fn needs<'a>(
     let stamping = regions.iter().find(is_stamping).map(|region| region.name.as_str());
     let mut next = stamping;
     let one = |region: &'a Region| {
-        let (name, need) = (region.name.as_str(), region.need(configured, floor_percent, may_grow));
+        let name = region.name.as_str();
+        let need = region.need(configured, floor_percent, may_grow);
         let waits = match need {
             Need::Stamp => *next.get_or_insert(name) != name,
             // A failed cell that waits for its next attempt holds up nobody.

@@ -96,8 +96,11 @@ impl Nodes for Hosts {
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let (hosts, azs) = (self.all()?, &blueprint.topology.azs);
-        let (mut nodes, mut chosen, mut lacking) = (Vec::new(), Vec::new(), Vec::new());
+        let hosts = self.all()?;
+        let azs = &blueprint.topology.azs;
+        let mut nodes = Vec::new();
+        let mut chosen = Vec::new();
+        let mut lacking = Vec::new();
         for (first, az) in (1..).zip(azs) {
             let mut unplaced = Vec::new();
             for node in (first..=u64::from(blueprint.nodes())).step_by(azs.len()).map(NodeId) {
@@ -129,7 +132,8 @@ impl Nodes for Hosts {
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let (hosts, blueprint) = (self.all()?, self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)?);
+        let hosts = self.all()?;
+        let blueprint = self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)?;
         if let Some((_, placed)) = find(&hosts, of.id, new) {
             return Ok(Progress::Done(placed.node.node.clone()));
         }

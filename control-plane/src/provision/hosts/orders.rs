@@ -118,7 +118,8 @@ impl Hosts {
     /// One restricted router settles the question. Otherwise every router's host must have reported.
     fn routers_are_unrestricted(&self) -> Result<Option<bool>, ProvisionError> {
         // Every host asks, and the answer requires reading the reports of all routers.
-        let (mut cached, now) = (self.unrestricted_routers.lock(), self.clock.now());
+        let mut cached = self.unrestricted_routers.lock();
+        let now = self.clock.now();
         if let Some((_, answer)) = cached.filter(|(at, _)| now < *at + REPORT_INTERVAL) {
             return Ok(answer);
         }
@@ -177,7 +178,8 @@ impl Hosts {
 
     /// A certificate for a host's key and address. That of the CA follows it, for machines that know only its fingerprint.
     pub fn certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
-        let (signer, key) = (self.secret(FleetSecret::CaKey)?, hex::decode(&host.public_key).unwrap_or_default());
+        let signer = self.secret(FleetSecret::CaKey)?;
+        let key = hex::decode(&host.public_key).unwrap_or_default();
         let issued = authority::certify(&signer.0, name.as_str(), host.address, &key, CERTIFICATE_DAYS, &self.clock);
         Ok(issued? + &self.ca()?)
     }

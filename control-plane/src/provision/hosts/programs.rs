@@ -82,7 +82,8 @@ impl Programs for Hosts {
                 None => process,
             })
         };
-        let (view, mut all) = (self.directory.local_view(), Vec::new());
+        let view = self.directory.local_view();
+        let mut all = Vec::new();
         for host in self.seen(&view)? {
             let has_worker = self.may_run_worker(&view, &host)?;
             all.extend(described(host, has_worker));

@@ -70,7 +70,8 @@ pub fn refuses_host(all: &[(HostName, HostRecord)], name: &HostName, new: &HostR
 /// Why a host cannot be removed.
 pub fn refuses_removal(all: &[(HostName, HostRecord)], name: &HostName, record: &HostRecord) -> Option<String> {
     if let Some(node) = record.running().next() {
-        let (cell, number) = (&node.cell, node.node.node);
+        let cell = &node.cell;
+        let number = node.node.node;
         return Some(format!(
             "host {name} still has node {cell}-{number}; run `bulkhead node replace {cell}-{number}` first"
         ));
@@ -98,7 +99,8 @@ fn unfit(host: &Seen, blueprint: &Blueprint) -> Option<String> {
 /// # Errors
 /// When there are fewer than `count`: why each of the others does not fit.
 pub fn choose<'h>(hosts: &'h [Seen], az: &Az, blueprint: &Blueprint, count: usize) -> Result<Vec<&'h Seen>, String> {
-    let (mut free, mut others) = (Vec::new(), Vec::new());
+    let mut free = Vec::new();
+    let mut others = Vec::new();
     for host in hosts.iter().filter(|host| host.record.az == *az) {
         match unfit(host, blueprint) {
             None => free.push(host),

@@ -29,7 +29,8 @@ fn name(n: u8) -> HostName {
 
 /// Host 1 runs the control plane, and host 2 has no role.
 async fn two_hosts(world: &World) -> Hosts {
-    let (cx, dir) = (&world.cx, world.dir.path().to_owned());
+    let cx = &world.cx;
+    let dir = world.dir.path().to_owned();
     std::fs::write(dir.join("fleet.key"), "7".repeat(64)).expect("writable");
     let enrolment = ([127, 0, 0, 1], 0).into();
     let config = HostsConfig { binaries: dir.clone(), dir, enrolment, region: "r".into(), domains: Vec::new() };
@@ -40,7 +41,10 @@ async fn two_hosts(world: &World) -> Hosts {
 
 async fn join(world: &World, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
     let invitation = record.token_digest.clone();
-    let (digest, az, roles, seconds) = (invitation.clone(), record.az.clone(), Roles::default(), 60);
+    let digest = invitation.clone();
+    let az = record.az.clone();
+    let roles = Roles::default();
+    let seconds = 60;
     let invite = match worker {
         Some(_) => HostCommand::InviteHostV12 { digest, az, roles, seconds, worker },
         None => HostCommand::InviteHost { digest, az, roles, seconds },
@@ -85,7 +89,8 @@ async fn no_worker_is_ordered_while_the_fleet_can_return_to_a_build_without_the_
 #[tokio::test]
 async fn a_report_is_answered_when_its_orders_change_or_the_next_one_is_due() {
     let world = World::start().await;
-    let (hosts, names) = (two_hosts(&world).await, [1, 2].map(name));
+    let hosts = two_hosts(&world).await;
+    let names = [1, 2].map(name);
     assert!(world.cx.directory.reads(format::V12).await);
     let tags = [1, 2].map(|n| tag(&orders(&hosts, n)));
     let mut first = pin!(hosts.wait_for_orders(&names[0], &tags[0]));

@@ -55,7 +55,9 @@ pub(super) fn write_cell(
     if is_key_lost(&home, &key).map_err(|why| failed(&home, why))? {
         return Err(ProvisionError::KeyLost { file: key });
     }
-    let (admin, peer, key) = (secret("admin.token")?, secret("peer.token")?, secret("cell.key")?);
+    let admin = secret("admin.token")?;
+    let peer = secret("peer.token")?;
+    let key = secret("cell.key")?;
     let further_disks = blueprint.data_disks() - u32::from(!blueprint.has_index_disk());
     for node in nodes {
         let dir = node_dir(&config.dir, cell, node.node);

@@ -78,7 +78,8 @@ impl Local {
     /// When one cannot be started.
     pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
         for run in self.processes.list()?.into_iter().filter(|run| matches!(run.role, Role::Router | Role::Worker)) {
-            let (name, now) = (run.name.clone(), self.env.clock.now());
+            let name = run.name.clone();
+            let now = self.env.clock.now();
             if run.is_alive() {
                 self.restarts.lock().alive(&name, now);
             } else if !run.held
@@ -153,7 +154,8 @@ impl Nodes for Local {
     }
 
     async fn keep_running(&self, Of { id, cell }: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let (name, now) = (Self::process_name(id, node.node), self.env.clock.now());
+        let name = Self::process_name(id, node.node);
+        let now = self.env.clock.now();
         let run = self.processes.find(&name)?;
         if run.as_ref().is_some_and(RunFile::is_alive) {
             let mut restarts = self.restarts.lock();

@@ -36,7 +36,8 @@ impl Local {
 
     /// Keeps the programs that run, to go back to: their files may have been replaced already. From now on processes start with these copies.
     async fn keep_programs(&self) -> Result<(), ProvisionError> {
-        let (home, processes) = (self.builds(), self.processes.clone());
+        let home = self.builds();
+        let processes = self.processes.clone();
         let keep = move || -> Result<(), ProvisionError> {
             for run in processes.list()?.into_iter().filter(|run| !run.starts_below(&home.file("builds"))) {
                 let Some(running) = run.running() else { continue };
@@ -119,7 +120,8 @@ impl Programs for Local {
         let Some(restart) = &rollout.restart else { return Ok(()) };
         let Some(run) = self.processes.find(&restart.process)? else { return Ok(()) };
         let build = rollout.build_of(&run.name, run.cell.as_ref());
-        let (to, running) = (builds::dir(&home, build)?, run.running());
+        let to = builds::dir(&home, build)?;
+        let running = run.running();
         match running {
             Some(running) if running.build == build => Ok(()),
             // Its helper has started the old build again, and the next step will say so.

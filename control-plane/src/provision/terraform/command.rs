@@ -81,7 +81,8 @@ impl Program {
         let name = step.name();
         let log = self.logs.join(format!("{name}.log"));
         let failed = |why: io::Error| TerraformError::File { file: log.clone(), why: why.to_string() };
-        let (answers, complaints) = (File::create(&log).map_err(failed)?, self.logs.join(format!("{name}.errors.log")));
+        let answers = File::create(&log).map_err(failed)?;
+        let complaints = self.logs.join(format!("{name}.errors.log"));
         let errors = File::create(&complaints).map_err(failed)?;
         let mut command = Command::new(&self.file);
         command.arg(name).args(arguments).current_dir(&self.root).process_group(0).kill_on_drop(false);
@@ -130,7 +131,8 @@ fn complaint(errors: &str, answers: &str) -> String {
         let lines = text.lines().map(|line| line.trim_matches(|c: char| "╷│╵".contains(c) || c.is_whitespace()));
         lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
     };
-    let (errors, answers) = (plain(errors), plain(answers));
+    let errors = plain(errors);
+    let answers = plain(answers);
     let lines = match errors.iter().position(|line| line.starts_with("Error:")) {
         Some(first) => &errors[first..errors.len().min(first + COMPLAINT_LINES_MAX)],
         None if errors.is_empty() => &answers[answers.len().saturating_sub(COMPLAINT_LINES_MAX)..],

@@ -131,7 +131,8 @@ impl Terraform {
 
     /// Brings a cell's machines to the desired state and returns the addresses of its nodes; `None` while Terraform is running.
     fn bring(&self, id: &CellId, wanted: DesiredMachines) -> Result<Option<Vec<CellNode>>, TerraformError> {
-        let (config, all) = (Arc::clone(&self.config), wanted.clone());
+        let config = Arc::clone(&self.config);
+        let all = wanted.clone();
         self.begin(id, Some(wanted), async move { work::make(&config, &all).await })
     }
 
@@ -148,7 +149,8 @@ impl Terraform {
     where
         F: Future<Output = Result<Vec<CellNode>, TerraformError>> + Send + 'static,
     {
-        let (mut runs, now) = (self.runs.lock(), self.env.clock.now());
+        let mut runs = self.runs.lock();
+        let now = self.env.clock.now();
         match runs.get_mut(id) {
             Some(Run { ended: Ended::NotYet, .. }) => return Ok(None),
             Some(Run { wanted: was, ended }) if *was == wanted => match ended {
@@ -165,7 +167,9 @@ impl Terraform {
         runs.insert(id.clone(), Run { wanted, ended: Ended::NotYet });
         drop(runs);
         tracing::info!(cell = %id, "terraform started");
-        let (runs, id, env) = (Arc::clone(&self.runs), id.clone(), self.env.clone());
+        let runs = Arc::clone(&self.runs);
+        let id = id.clone();
+        let env = self.env.clone();
         self.env.tasks.spawn("terraform", async move {
             // When this process stops, Terraform is left to finish by itself.
             let Some(ended) = env.tasks.stopping().run_until_cancelled(work).await else { return };

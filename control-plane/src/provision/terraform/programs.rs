@@ -46,7 +46,8 @@ fn name(server: &Server) -> String {
 
 /// A server's part of the last rollout.
 fn orders(server: &Server, rollout: &BuildRollout) -> ServerOrders {
-    let (name, cell) = (name(server), if let Server::Node { cell, .. } = server { Some(cell) } else { None });
+    let name = name(server);
+    let cell = if let Server::Node { cell, .. } = server { Some(cell) } else { None };
     ServerOrders {
         build: Some(rollout.build_of(&name, cell).into()),
         restarts: rollout.restarts(&name),
@@ -165,7 +166,8 @@ mod tests {
         world.propose(RolloutCommand::StepRollout { next, step: None }).await;
         assert_eq!(excused("1"), [true], "the worker has the build that is being rolled back");
         assert!(excused("2").is_empty());
-        let (server, builds) = (Server::Worker { name: "w".parse().expect("a label"), admin: world.admin }, Vec::new());
+        let server = Server::Worker { name: "w".parse().expect("a label"), admin: world.admin };
+        let builds = Vec::new();
         supervisors.hear(ServerReport {
             server,
             running: None,

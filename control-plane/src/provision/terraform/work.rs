@@ -195,7 +195,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (name, target): (_, PathBuf) = (entry.file_name(), to.join(entry.file_name()));
+        let name = entry.file_name();
+        let target: PathBuf = to.join(entry.file_name());
         if entry.path().is_dir() {
             if name != ".terraform" {
                 copy(&entry.path(), &target)?;
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn what_terraform_is_asked_for_follows_from_what_is_recorded() {
-        let (id, blueprint) = ("c1".parse().expect("a label"), Blueprint::parse(BLUEPRINT).expect("valid"));
+        let id = "c1".parse().expect("a label");
+        let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let mut cell = Cell::new("dev".into(), blueprint.hash(), CellState::Requested, 0, Timestamp(1));
         let begun = DesiredMachines::of(&id, &cell, &blueprint);
         assert_eq!(begun.nodes.len(), 3, "what the blueprint begins with");

@@ -92,7 +92,8 @@ impl Write for Sending {
 /// Reports the status of the recovery.
 pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
-    let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
+    let fleet = read::fleet(&view)?;
+    let is_on_hold = read::is_on_hold(&view)?;
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
     let hold = read::hold(&view)?;
     let mut waits_for = cx.trust.waits_including(hold.iter().flat_map(|hold| &hold.unheard));

@@ -94,13 +94,17 @@ async fn look(cx: &Context, cell: CellId, record: &record::Cell) -> Result<AtSta
     // A copy whose cell is down too must not block the write-off. It can still be served afterwards.
     let usable = copies.iter().find(|copy| copy.follows && cx.watch.outage(&copy.cell).is_none());
     let not_lost = not_lost.or(usable.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
-        let (account, other) = (copy.account_id, &copy.cell);
+        let account = copy.account_id;
+        let other = &copy.cell;
         format!(
             "cell {other} has a copy of account {account} of cell {cell}: run `bulkhead account failover --cell {cell}` first, or delete the \
              copy with `bulkhead account moves release {account} --force`"
         )
     }));
-    let (mut accounts, mut buckets, mut largest, mut after) = (0, 0, Vec::new(), None);
+    let mut accounts = 0;
+    let mut buckets = 0;
+    let mut largest = Vec::new();
+    let mut after = None;
     loop {
         let batch = read::accounts_after(&cx.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
         let Some((last, _)) = batch.last() else { break };
@@ -162,7 +166,8 @@ mod tests {
     async fn only_a_cell_of_which_no_node_has_data_is_written_off_and_its_accounts_are_remembered() {
         let mut world = World::start().await;
         world.keep_deleted_for_a_week();
-        let (ada, eve) = (create(&world, "ada").await, create(&world, "eve").await);
+        let ada = create(&world, "ada").await;
+        let eve = create(&world, "eve").await;
         let account = ada.parse().expect("an id");
         for bucket in ["photos", "films"] {
             world.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;

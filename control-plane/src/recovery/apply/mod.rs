@@ -183,7 +183,8 @@ fn adopt_accounts(set: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedA
     // Reservations to release, by cell.
     let mut freed: Vec<(CellId, Figures)> = Vec::new();
     for adopted in accounts {
-        let (id, reserved) = (adopted.account, adopted.reserved);
+        let id = adopted.account;
+        let reserved = adopted.reserved;
         let known = read::account(set.view, id)?;
         let is_later =
             known.as_ref().is_some_and(|known| account::is_settled(known.state) && adopted.epoch > known.epoch);
@@ -231,15 +232,16 @@ fn free_places(
             cells.extend(read::cell(set.view, &id)?.map(|record| (id.clone(), record)));
         }
         if let Some(record) = cells.get_mut(&id) {
-            (record.accounts, record.reserved) =
-                (record.accounts.saturating_sub(1), record.reserved.zip(room, u64::saturating_sub));
+            record.accounts = record.accounts.saturating_sub(1);
+            record.reserved = record.reserved.zip(room, u64::saturating_sub);
         }
     }
     Ok(())
 }
 
 fn add_account(set: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
-    let (id, unique) = (adopted.account, account::unique_email(&adopted.email));
+    let id = adopted.account;
+    let unique = account::unique_email(&adopted.email);
     if read::email(set.view, &unique)?.is_some_and(|holder| holder != id) {
         return Ok(false);
     }
@@ -267,7 +269,8 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
     if !account::is_settled(known.state) {
         return Ok(known.reserved);
     }
-    let (id, before) = (adopted.account, known.clone());
+    let id = adopted.account;
+    let before = known.clone();
     let missing: Vec<_> = adopted.keys.into_iter().filter(|key| !known.keys.contains(key)).collect();
     let added = add_keys(set, id, &missing, &adopted.disabled_keys)?;
     known.keys.extend(added);
@@ -285,7 +288,8 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
                 set.put_key(key, &Key { disabled: true, ..record })?;
             }
         }
-        (known.quota, known.reserved) = (adopted.quota, adopted.reserved);
+        known.quota = adopted.quota;
+        known.reserved = adopted.reserved;
         (known.settings_version, known.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
         let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
         if known.state == AccountState::Deleted {
@@ -293,7 +297,8 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
             set.delete_deletion(id);
         }
         if known.state != state {
-            (known.state, known.since) = (state, set.time());
+            known.state = state;
+            known.since = set.time();
         }
     }
     if adopted.epoch > known.epoch {
@@ -405,7 +410,8 @@ fn drop_accounts(set: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<
         accounts::apply::unpublish(set, id, &record)?;
         accounts::apply::remove(set, id, &record)?;
         let (count, reserved) = homes.entry(record.cell.clone()).or_default();
-        (*count, *reserved) = (*count + 1, reserved.zip(record.reserved, u64::saturating_add));
+        *count = *count + 1;
+        *reserved = reserved.zip(record.reserved, u64::saturating_add);
     }
     for (id, (count, reserved)) in homes {
         if let Some(mut cell) = read::cell(set.view, &id)? {

@@ -201,7 +201,9 @@ fn a_cell_that_was_finished_after_the_copy_serves_its_accounts_again() {
     let at = |port| ([127, 0, 0, 1], port).into();
     let node = CellNode { node: NodeId(1), az: "az-a".parse().expect("a label"), s3: at(1), admin: at(2), peer: at(3) };
     let capacity = Figures { accounts: 10, bytes: 100, objects: 100, requests: 0 };
-    let (region, blueprint, blueprint_hash) = ("us-east-1".to_owned(), "dev".to_owned(), "h".to_owned());
+    let region = "us-east-1".to_owned();
+    let blueprint = "dev".to_owned();
+    let blueprint_hash = "h".to_owned();
     fleet.ok(Command::RequestCell {
         cell: cell("c1"),
         blueprint: blueprint.clone(),

@@ -39,7 +39,8 @@ pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
     let why = "the cell is written off".to_owned();
     set.note_operation(record.operation, None, OperationState::Failed { why })?;
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
-    (record.operation, record.replacement) = (Some(operation), None);
+    record.operation = Some(operation);
+    record.replacement = None;
     if set.format >= V13 {
         let nodes = record.nodes.clone();
         set.put(keys::META, keys::written_off_cell(&id), &WrittenOffCell { nodes, rescue: Rescue::Waiting });
@@ -74,7 +75,9 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
         }
         leave(&mut home, &record);
         remove(set, account, &record)?;
-        let (display_name, email, at) = (record.display_name, record.email, set.time());
+        let display_name = record.display_name;
+        let email = record.email;
+        let at = set.time();
         set.put_written_off(account, &WrittenOff { cell: id.clone(), display_name, email, at });
         last = Some(account);
     }

@@ -13,7 +13,8 @@ use bulkhead_model::{ClaimId, Timestamp};
 /// Two accounts in c1, one of them deleted, and one in c2. Each has a bucket.
 fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2).and_cells(&["c2"], 1_000);
-    (fleet.who, fleet.time) = (Some("ci".into()), Timestamp(1_000));
+    fleet.who = Some("ci".into());
+    fleet.time = Timestamp(1_000);
     fleet.create(3, &["c2"]).expect("there is room");
     fleet.ok(Command::ActivateAccount { account: account(3), key: key(3) });
     for (name, n) in [("photos", 1), ("films", 2), ("books", 3)] {

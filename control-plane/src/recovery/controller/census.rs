@@ -59,8 +59,8 @@ struct Listed {
 impl Keeper {
     /// Compares the directory with its cells and imports missing records. After the first pass of a normal start, queries only the cells in `only`.
     pub(super) async fn census(&self, before: &Arc<View>, only: &BTreeSet<CellId>) -> Result<Census, RecoveryError> {
-        let (is_on_hold, is_empty) =
-            (read::is_on_hold(&**before)?, read::accounts_after(&**before, None, 1)?.is_empty());
+        let is_on_hold = read::is_on_hold(&**before)?;
+        let is_empty = read::accounts_after(&**before, None, 1)?.is_empty();
         let mut census = Census::default();
         let sums = self.sums(before, only, &mut census).await?;
         // A cell that stays down is asked every few seconds, which must not cause a scan of the directory.
@@ -69,7 +69,8 @@ impl Keeper {
         }
         let view = self.directory.view().await?;
         let own = self.directory.long_read(move || compare::sums(&view)).await?;
-        let (mut reports, mut differing) = (BTreeMap::new(), BTreeMap::new());
+        let mut reports = BTreeMap::new();
+        let mut differing = BTreeMap::new();
         for some in sums.chunks(CELLS_LISTED_AT_ONCE) {
             let listed = join_all(some.iter().map(|(id, sum)| self.list(id, sum, own.get(id), is_on_hold))).await;
             for ((id, _), listed) in some.iter().zip(listed) {
@@ -102,7 +103,8 @@ impl Keeper {
         only: &BTreeSet<CellId>,
         census: &mut Census,
     ) -> Result<Vec<(CellId, HoldingsSum)>, StoreError> {
-        let (is_on_hold, is_compared) = (read::is_on_hold(before)?, self.trust.is_compared());
+        let is_on_hold = read::is_on_hold(before)?;
+        let is_compared = self.trust.is_compared();
         let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
         let is_due = |id: &CellId, cell: &Cell| has_tenants(cell) && (!is_compared || is_on_hold || only.contains(id));
         let cells = read::cells(before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
@@ -156,7 +158,9 @@ impl Keeper {
         recorded: Recorded,
         census: &mut Census,
     ) -> Result<(), RecoveryError> {
-        let (cell, before, after) = (id.clone(), Arc::clone(before), self.directory.view().await?);
+        let cell = id.clone();
+        let before = Arc::clone(before);
+        let after = self.directory.view().await?;
         let found =
             self.directory.long_read(move || compare::differences(&cell, &held, &recorded, &*before, &after)).await?;
         census.has_changed |= self.settle(id, found, &mut census.conflicts).await?;
@@ -171,9 +175,11 @@ impl Keeper {
         own: Option<&HoldingsSum>,
         is_on_hold: bool,
     ) -> Result<Listed, CellError> {
-        let (mut held, mut report) = (None, Report::default());
+        let mut held = None;
+        let mut report = Report::default();
         if !sum.agrees(own.unwrap_or(&HoldingsSum::of_nothing())) {
-            let (accounts, buckets) = (self.cells.held_accounts(cell).await?, self.cells.held_buckets(cell).await?);
+            let accounts = self.cells.held_accounts(cell).await?;
+            let buckets = self.cells.held_buckets(cell).await?;
             report.accounts = Some(accounts.iter().map(|held| (held.account, held.epoch)).collect());
             held = Some(Held { accounts, buckets });
         }
@@ -193,7 +199,8 @@ impl Keeper {
         found: Differences,
         conflicts: &mut Vec<String>,
     ) -> Result<bool, RecoveryError> {
-        let (lacks, is_on_hold) = (found.lacks_any(), self.is_on_hold()?);
+        let lacks = found.lacks_any();
+        let is_on_hold = self.is_on_hold()?;
         let Differences { accounts, buckets, undeleted, gone, conflicts: these } = found;
         conflicts.extend(these);
         if !lacks && (gone.is_empty() || !is_on_hold) {

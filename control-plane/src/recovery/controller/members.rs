@@ -74,13 +74,15 @@ impl PerCell for TellCells {
     const RUNS_ON_HOLD: bool = true;
 
     fn round(&mut self) -> Result<Round, DirectoryError> {
-        let (cells, view) = (self.cx.directory.local_cells()?, self.cx.directory.local_view());
+        let cells = self.cx.directory.local_cells()?;
+        let view = self.cx.directory.local_view();
         let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
         self.is_on_hold = read::is_on_hold(&view)?;
         let notes =
             if self.is_on_hold { Notes::of_restrictions(&view)? } else { Notes::of(&view, &cells, &self.notes)? };
         if notes != *self.notes {
-            (self.notes, self.have_notes) = (Arc::new(notes), Told::default());
+            self.notes = Arc::new(notes);
+            self.have_notes = Told::default();
         }
         // A cell that has not been compared may have notes that are newer than the directory.
         let due = cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.trust.is_silent(id));
@@ -89,7 +91,8 @@ impl PerCell for TellCells {
         let due = due.map(|(id, cell)| (id.clone(), recovered_at(id).unwrap_or(cell.created)));
         let due: Vec<_> = due.filter(|cell| !self.have_notes.lock().contains(cell)).collect();
         let retry_pause = RECONCILE_INTERVAL * (due.len() / STEADY_CELLS_PER_ROUND) as u32;
-        let (sender, now) = (Arc::new(self.clone()), self.cx.env.clock.wall());
+        let sender = Arc::new(self.clone());
+        let now = self.cx.env.clock.wall();
         let send = |cell| Arc::clone(&sender).send(cell, fleet, now, retry_pause).map(Ok).boxed();
         Ok(due.into_iter().map(|cell| (cell.0.clone(), send(cell))).collect())
     }

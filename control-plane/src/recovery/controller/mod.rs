@@ -199,7 +199,9 @@ impl Keeper {
     }
 
     async fn has_gone_back(&self, before: &Arc<View>, census: &Census) -> Result<bool, RecoveryError> {
-        let (before, after, reports) = (Arc::clone(before), self.directory.view().await?, Arc::clone(&census.reports));
+        let before = Arc::clone(before);
+        let after = self.directory.view().await?;
+        let reports = Arc::clone(&census.reports);
         let check =
             move || Ok(behind::is_behind(&*before, &after, &reports)? || notes::have_later_target(&after, &reports)?);
         // The recovery that follows needs this format.
@@ -220,8 +222,9 @@ impl Keeper {
         if census.has_changed {
             return Ok(true);
         }
-        let (view, reports, keep_until) =
-            (Arc::clone(before), Arc::clone(&census.reports), self.env.clock.wall().plus(self.keep));
+        let view = Arc::clone(before);
+        let reports = Arc::clone(&census.reports);
+        let keep_until = self.env.clock.wall().plus(self.keep);
         let plan = self.directory.long_read(move || residence::plan(&*view, &reports, keep_until)).await?;
         census.conflicts.extend(plan.conflicts);
         let mut has_changed = !plan.commands.is_empty();
@@ -252,7 +255,8 @@ impl Keeper {
         other_waits: Vec<String>,
         conflicts: Vec<String>,
     ) -> Result<bool, RecoveryError> {
-        let (cells, known) = (unheard.keys().cloned().collect(), read::hold(&self.directory.view().await?)?);
+        let cells = unheard.keys().cloned().collect();
+        let known = read::hold(&self.directory.view().await?)?;
         // Nodes may reach different cells, so only the leader updates the list.
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
             self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
@@ -338,7 +342,8 @@ impl Keeper {
     async fn keep_undo_logs(&self) -> Result<(), RecoveryError> {
         let view = self.directory.view().await?;
         if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
-            let (setting, to) = (UNDO_DAYS.name.into(), Some(SettingValue::everyone(Value::Number(NEW_UNDO_DAYS))));
+            let setting = UNDO_DAYS.name.into();
+            let to = Some(SettingValue::everyone(Value::Number(NEW_UNDO_DAYS)));
             let change = SetSetting { setting, target: Target::Fleet, to, expected: None, bake_seconds: 0 };
             self.directory.propose(Command::SetSetting(change)).await?;
         }

@@ -31,7 +31,8 @@ impl Job for TakeSnapshots {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self(cx, config) = self;
-        let (now, every) = (cx.env.clock.wall(), Duration::from_secs(config.every_seconds));
+        let now = cx.env.clock.wall();
+        let every = Duration::from_secs(config.every_seconds);
         let age = age(&config.dir, now).unwrap_or(every);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
         if age < every {
@@ -55,7 +56,8 @@ async fn make(
 ) -> Result<PathBuf, SnapshotError> {
     let failed = |why: String| SnapshotError::File { file: config.dir.clone(), why: io::Error::other(why) };
     let view = directory.view().await.map_err(|error| failed(error.to_string()))?;
-    let (dir, keep_days) = (config.dir.clone(), config.keep_days);
+    let dir = config.dir.clone();
+    let keep_days = config.keep_days;
     let written = env.tasks.blocking(move || {
         let file = dir.join(format!("{PREFIX}{}{SUFFIX}", now.0));
         save(&dir, &file, |to| snapshot::write(&view, build::own(), now, to))?;

@@ -97,7 +97,8 @@ async fn a_directory_that_went_back_gives_no_name_away_and_takes_over_what_the_c
 async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     let world = World::start_unconfirmed().await;
     world.cell.lock().broken = Some(StatusCode::SERVICE_UNAVAILABLE);
-    let (keeper, mut silent) = (keeper(&world), BTreeSet::new());
+    let keeper = keeper(&world);
+    let mut silent = BTreeSet::new();
     assert!(keeper.pass(&mut silent).await.expect("a pass"), "a cell that is down holds nobody up");
     assert_eq!(silent.len(), 1, "it is compared later");
     world.propose(Command::Recover(RecoveryStep::Doubt)).await;
@@ -137,7 +138,8 @@ async fn deleting_a_key_and_an_account_leaves_tombstones() {
     let (_, created) =
         world.call(Method::POST, "/v1/accounts", Some(json!({ "name": "Ada", "email": "a@example.com" }))).await;
     let text = |field: &str| created[field].as_str().expect("a string").to_owned();
-    let (id, key) = (text("account_id").parse().expect("an id"), text("access_key_id").parse().expect("a key"));
+    let id = text("account_id").parse().expect("an id");
+    let key = text("access_key_id").parse().expect("a key");
     let view = || world.cx.directory.local_view();
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}/keys/{key}"), None).await.0.is_success());
     assert!(read::tombstones::is_key_deleted(&view(), id, &key).expect("readable"));

@@ -42,7 +42,8 @@ pub async fn pass(directory: &Directory) -> Result<(), DirectoryError> {
         remove_accounts(directory, id).await?;
         // No account is left that could claim another name, so one walk through all names finds every one.
         free_buckets(directory, id).await?;
-        let (seen, to) = (cell.since, CellState::Dismantling { forget: false });
+        let seen = cell.since;
+        let to = CellState::Dismantling { forget: false };
         let note = "wrote off the cell's accounts and buckets; removing its remaining machines and files".to_owned();
         match directory.propose(Command::AdvanceCell { cell: id.clone(), seen, to, note }).await {
             Ok(_) => {
@@ -65,7 +66,8 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
         after = Some(*last);
         let here = batch.iter().filter(|(_, record)| record.cell == *id).map(|(account, _)| *account);
         for some in here.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS) {
-            let (cell, accounts) = (id.clone(), some.iter().copied().collect());
+            let cell = id.clone();
+            let accounts = some.iter().copied().collect();
             let command: Proposal = if directory.replica().version() >= format::V12 {
                 DisasterCommand::WriteOffAccounts { cell, accounts }.into()
             } else {

@@ -102,7 +102,8 @@ impl FoundCell {
         certifier: &Certifier,
         now: Timestamp,
     ) -> Result<AdoptedCell, String> {
-        let (cell, hash) = (&self.cell, &self.status.blueprint_hash);
+        let cell = &self.cell;
+        let hash = &self.status.blueprint_hash;
         if !self.missing().is_empty() {
             let nodes = self.missing().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(format!(

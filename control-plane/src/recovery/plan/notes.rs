@@ -196,7 +196,8 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
 
 /// Whether the backup target was set after the directory's data were written.
 pub fn have_later_target(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<bool, StoreError> {
-    let (notes, plan) = (newest(reports), read::backups::plan(view)?);
+    let notes = newest(reports);
+    let plan = read::backups::plan(view)?;
     let is_other = |noted: BackupTarget| plan.target.is_none_or(|known| known != noted);
     Ok(read::backups::target_changed(view)? < notes.backup_target_since && notes.backup_target.is_some_and(is_other))
 }
@@ -286,9 +287,11 @@ fn later_stops(view: &dyn Reader, notes: &Notes) -> Result<Vec<BackupCommand>, S
 
 /// Raises `cell.undo-days` so that no cell gets fewer days than it has now.
 fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<Command> {
-    let (said, mut raised) = (&record.said, BTreeMap::<Option<&CellId>, u64>::new());
+    let said = &record.said;
+    let mut raised = BTreeMap::<Option<&CellId>, u64>::new();
     for (cell, report) in reports {
-        let (days, value) = (u64::from(report.configuration.undo_days), settings::rules::of_cell(said, None, cell));
+        let days = u64::from(report.configuration.undo_days);
+        let value = settings::rules::of_cell(said, None, cell);
         if days > 0 && !matches!(value, Some(SettingValue { value: Value::Number(known), .. }) if known >= days) {
             let has_own = said.cells.contains_key(cell) || said.waves.contains_key(cell);
             let most = raised.entry(has_own.then_some(cell)).or_default();
@@ -296,8 +299,8 @@ fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<
         }
     }
     let change = |(cell, days): (Option<&CellId>, u64)| {
-        let (target, to) =
-            (cell.cloned().map_or(Target::Fleet, Target::Cell), SettingValue::everyone(Value::Number(days)));
+        let target = cell.cloned().map_or(Target::Fleet, Target::Cell);
+        let to = SettingValue::everyone(Value::Number(days));
         Command::SetSetting(SetSetting {
             setting: UNDO_DAYS.name.into(),
             target,

@@ -29,7 +29,8 @@ fn differences(
             }
         }
         for copy in report.copies.iter().flatten() {
-            let (id, began) = (copy.account.account, copy.account.epoch);
+            let id = copy.account.account;
+            let began = copy.account.epoch;
             let is_recorded = read::moves::copy(view, id, cell)?.is_some_and(|record| record.began >= began)
                 || copy.kind == CopyKind::Restore && read::backups::has_copy(view, id, cell)?;
             found.extend((!is_recorded).then(|| (id, cell.clone(), began)));

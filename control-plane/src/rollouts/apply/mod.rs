@@ -21,7 +21,8 @@ use bulkhead_model::CellId;
 use bulkhead_replica::StoreError;
 
 pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
-    let (known, who) = (read::rollout(set.view)?, set.who());
+    let known = read::rollout(set.view)?;
+    let who = set.who();
     let (known, state, step) = match (command, known) {
         (RolloutCommand::ProveBuild(proof), _) => {
             prove(set, proof)?;
@@ -58,7 +59,8 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
     set.note_change_of(format!("rollout of {build}"));
     let mut next = BuildRollout { state, progress: step.clone(), ..known.clone() };
     if next.state == State::Finished {
-        (next.state, next.pace.finishes) = (State::Running, true);
+        next.state = State::Running;
+        next.pace.finishes = true;
         // Restarts since the last wave say nothing about the build.
         next.reached.iter_mut().for_each(|reached| reached.instance = None);
     }

@@ -75,16 +75,20 @@ fn a_rollout_and_a_host_never_have_their_turns_together() {
 
 #[test]
 fn the_new_cell_of_a_rollout_never_opens_and_its_proof_outlives_it_and_a_rollback() {
-    let (mut fleet, cell) = (Fleet::default(), "trial-1".parse::<CellId>().expect("a label"));
+    let mut fleet = Fleet::default();
+    let cell = "trial-1".parse::<CellId>().expect("a label");
     let id = || cell.clone();
     fleet.start("2", vec![Wave::NewCell { cell: id(), like: id() }, Wave::Routers]).expect("the first");
-    let (blueprint, blueprint_hash, region) = ("dev".into(), "h1".into(), "eu".into());
+    let blueprint = "dev".into();
+    let blueprint_hash = "h1".into();
+    let region = "eu".into();
     let request = Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: Figures::default() };
     fleet.apply(request).expect("a new name");
     for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
         fleet.advance_cell("trial-1", to).expect("the next state");
     }
-    let (issued, expires) = (Timestamp(0), Timestamp(u64::MAX));
+    let issued = Timestamp(0);
+    let expires = Timestamp(u64::MAX);
     let certified = Certified { blueprint_hash: "h1".into(), build: "2".into(), digest: "d".into(), issued, expires };
     fleet.apply(Command::CertifyCell { cell: id(), certified, document: "{}".into() }).expect("valid");
     assert_eq!(

@@ -160,12 +160,14 @@ impl Bake {
     /// The requests of tenants since the last look. Each try is counted by the router or cell endpoint that made it.
     /// A process that does not answer, or is too old to count, adds nothing.
     async fn of_tenants(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
-        let (client, path) = (cx.cells.s3_client(), format!("/tallies/{cell}"));
+        let client = cx.cells.s3_client();
+        let path = format!("/tallies/{cell}");
         let groups = [Group::Routers, Group::Cell(cell.clone())];
         let sources: Vec<_> = processes.iter().filter(|one| groups.contains(&one.group)).map(|one| one.admin).collect();
         let ask =
             |source: &SocketAddr| client.json::<(), Tallies>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE);
-        let (answers, mut more) = (join_all(sources.iter().map(ask)).await, Tallies::new());
+        let answers = join_all(sources.iter().map(ask)).await;
+        let mut more = Tallies::new();
         for (source, now) in sources.into_iter().zip(answers).filter_map(|(source, now)| Some((source, now.ok()?))) {
             for (node, before) in self.counted.insert(source, now.clone()).unwrap_or_default() {
                 more.entry(node).or_default().add(&now.get(&node).map(|now| now.since(&before)).unwrap_or_default());
@@ -230,7 +232,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_with_the_new_build_that_cannot_be_checked_for_damage_is_not_good() {
-        let (world, cell) = (World::start().await, "c1".parse().expect("a label"));
+        let world = World::start().await;
+        let cell = "c1".parse().expect("a label");
         let rollout = tests::rollout(vec![Wave::OtherCells]);
         let node = Process::of_node(&cell, &world.record("c1").nodes[0]);
         let node = Process { running: tests::running(&rollout.build, 1), ..node };

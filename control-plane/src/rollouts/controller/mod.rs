@@ -67,7 +67,8 @@ impl Job for Roller {
 
 impl Controller for Roller {
     fn begin_term(&mut self) {
-        (self.leading_since, self.bake) = (self.cx.env.clock.wall(), None);
+        self.leading_since = self.cx.env.clock.wall();
+        self.bake = None;
     }
 }
 
@@ -94,7 +95,8 @@ impl Roller {
         join_all(processes.iter_mut().filter(|process| !is_skipped(process)).map(|process| self.ask(process))).await;
         let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
-        let (now, leading_since) = (self.cx.env.clock.wall(), self.leading_since);
+        let now = self.cx.env.clock.wall();
+        let leading_since = self.leading_since;
         let restarting = processes.iter().find(|process| rollout.restarts(&process.name));
         let disk_start_time = restarting.and_then(|process| self.disk_start_time(process, &cells)).unwrap_or_default();
         let facts =
@@ -129,7 +131,8 @@ impl Roller {
     async fn ask(&self, process: &mut Process) {
         if let Group::Cell(cell) = &process.group {
             if let Ok(status) = self.cx.cells.status(cell, process.admin).await {
-                (process.is_ready, process.is_whole) = (status.ready, status.missing_copies == Some(0));
+                process.is_ready = status.ready;
+                process.is_whole = status.missing_copies == Some(0);
                 process.is_leader = status.leader == Some(process.node);
             }
         } else if process.group == Group::Workers && process.is_ready {
@@ -150,7 +153,8 @@ impl Roller {
         if said.cells.contains_key(cell) == is_on && (!is_on || of_cell(&said, None, cell) == to) {
             return Ok(());
         }
-        let (setting, target) = (COMPARE_NODES.name.into(), Target::Cell(cell.clone()));
+        let setting = COMPARE_NODES.name.into();
+        let target = Target::Cell(cell.clone());
         let change = SetSetting { setting, target, to, expected: None, bake_seconds: 0 };
         self.cx.directory.propose(Command::SetSetting(change)).await.map(drop)
     }
@@ -180,7 +184,8 @@ impl Roller {
             Verdict::Good(found) => {
                 let is_of_nodes = !matches!(rollout.waves.first(), Some(Wave::Routers));
                 if let Some((id, cell)) = facts.cells.iter().find(|(id, _)| is_of_nodes && Some(id) == cell.as_ref()) {
-                    let (build, blueprint_hash) = (rollout.build.clone(), cell.blueprint_hash.clone());
+                    let build = rollout.build.clone();
+                    let blueprint_hash = cell.blueprint_hash.clone();
                     let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
                     self.cx.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
                 }

@@ -34,7 +34,8 @@ impl Comparison {
     pub fn add(&mut self, new: &Tally, old: &Tally, peers: &Tally) {
         self.new.add(new);
         self.old.add(old);
-        let (mut pairs, mut slower) = (0.0, 0.0);
+        let mut pairs = 0.0;
+        let mut slower = 0.0;
         for kind in Kind::ALL {
             let of_kind = new.answered(kind).min(peers.answered(kind)) as f64;
             if of_kind > 0.0 {
@@ -50,7 +51,8 @@ impl Comparison {
 
     /// `needed` are the requests of each kind that the new build must have answered.
     pub fn verdict(&self, needed: u64) -> Verdict {
-        let (new, old) = (&self.new, &self.old);
+        let new = &self.new;
+        let old = &self.old;
         let mut counts = format!("{} of {} requests failed with the new build", new.errors, new.requests());
         let mut errors = 0.0;
         if old.requests() > 0 {
@@ -63,7 +65,8 @@ impl Comparison {
             return Verdict::Worse(counts);
         }
         if self.slower >= -FALSE_ALARMS_BY_LATENCY.ln() {
-            let (new, old) = (median_ms(new), median_ms(old));
+            let new = median_ms(new);
+            let old = median_ms(old);
             return Verdict::Worse(format!(
                 "the new build is slower: its median latency is about {new:.0} ms, compared with {old:.0} ms"
             ));
@@ -107,7 +110,8 @@ fn share_slower(new: &[u64; BUCKETS], old: &[u64; BUCKETS]) -> f64 {
 
 /// The end of the bucket that has the median.
 fn median_ms(tally: &Tally) -> f64 {
-    let (half, mut seen) = ((tally.requests() - tally.errors).div_ceil(2), 0);
+    let half = (tally.requests() - tally.errors).div_ceil(2);
+    let mut seen = 0;
     let below = (0..BUCKETS).take_while(|bucket| {
         seen += Kind::ALL.iter().map(|kind| tally.latencies(*kind)[*bucket]).sum::<u64>();
         seen < half
@@ -138,12 +142,14 @@ mod tests {
     impl Release {
         /// Looks until the wave has its requests, and has had as many looks as ten minutes have.
         fn is_stopped(&self, seed: u64) -> bool {
-            let (rng, mut comparison) = (Rng::from_seed(seed), Comparison::default());
+            let rng = Rng::from_seed(seed);
+            let mut comparison = Comparison::default();
             for look in 1.. {
                 let mut tallies = <[Tally; 3]>::default();
                 let stalls = [(); 3].map(|()| if rng.below(20) == 0 { 300 } else { 0 });
                 for _ in 0..self.per_look {
-                    let (node, kind) = (rng.below(3) as usize, Kind::ALL[rng.below(4) as usize]);
+                    let node = rng.below(3) as usize;
+                    let kind = Kind::ALL[rng.below(4) as usize];
                     let (fail_one_in, more) =
                         if node == 0 { (self.new_fail_one_in, self.slower_ms) } else { (self.old_fail_one_in, 0) };
                     match rng.below(fail_one_in) {
@@ -188,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_wave_without_requests_of_one_kind_is_undecided_and_says_so() {
-        let (mut comparison, mut tally) = (Comparison::default(), Tally::default());
+        let mut comparison = Comparison::default();
+        let mut tally = Tally::default();
         [Kind::Write, Kind::Read, Kind::Delete].into_iter().for_each(|kind| tally.count(kind, Duration::ZERO));
         comparison.add(&tally, &tally, &tally);
         assert!(matches!(comparison.verdict(1), Verdict::Undecided(why) if why.starts_with("0 of 1 listings")));

@@ -77,7 +77,8 @@ pub fn plan(cells: &[(CellId, Cell)], mut new_cell: impl FnMut(&Cell) -> Option<
         waves.extend(process.map(|process| Wave::FirstNode { cell: id.clone(), process }));
         waves.push(Wave::Cells(vec![id.clone()]));
     }
-    let (mut others, mut planned) = (others.iter().map(|(id, _)| id.clone()), first.len());
+    let mut others = others.iter().map(|(id, _)| id.clone());
+    let mut planned = first.len();
     // The last wave is not listed: it also has the cells that are stamped until then.
     for end in waves::ends(cells.len()).filter(|end| *end < cells.len()) {
         let wave: Vec<_> = others.by_ref().take(end.saturating_sub(planned)).collect();
@@ -173,8 +174,8 @@ fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
     let processes = facts.by_name();
     rollout.reached.iter().find_map(|Reached { process: name, instance }| {
         let process = processes.get(name).filter(|process| !process.is_excused)?;
-        let (first, now) =
-            (instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?, process.running.as_ref());
+        let first = instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?;
+        let now = process.running.as_ref();
         let Some(now) = now.filter(|now| now.instance == *first || now.instance.boot != first.boot) else {
             return Some(format!("{name} has crashed"));
         };
@@ -182,7 +183,8 @@ fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
         let old = old.get(cell)?.iter().filter(|peer| peer.name != *name);
         let largest = old.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
         let leaks = now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
-        let (new, old) = (bytes(now.memory_bytes), bytes(largest));
+        let new = bytes(now.memory_bytes);
+        let old = bytes(largest);
         leaks.then(|| format!("{name} uses {new} of memory, while nodes with the old build use at most {old}"))
     })
 }

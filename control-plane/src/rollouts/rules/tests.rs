@@ -87,9 +87,12 @@ impl World {
 
     /// Also checks that the step does not depend on nodes that are not asked.
     fn next(&self) -> Next {
-        let (asked, mut seen) = (cells_to_ask(&self.rollout, &self.processes), self.processes.clone());
+        let asked = cells_to_ask(&self.rollout, &self.processes);
+        let mut seen = self.processes.clone();
         for node in seen.iter_mut().filter(|one| matches!(&one.group, Group::Cell(cell) if !asked.contains(cell))) {
-            (node.is_ready, node.is_whole, node.is_leader) = (false, false, false);
+            node.is_ready = false;
+            node.is_whole = false;
+            node.is_leader = false;
         }
         let next = self.next_with(&seen);
         assert_eq!(next, self.next_with(&self.processes));
@@ -125,7 +128,8 @@ impl World {
             if self.rollout.restarts(&process.name) && !process.runs(build) {
                 self.restarted.push(process.name.clone());
                 process.running = running(build, self.restarted.len() as u32);
-                (process.is_ready, process.is_whole) = (false, false);
+                process.is_ready = false;
+                process.is_whole = false;
             } else if process.running.is_some() {
                 // The copies take longer than the decision to go on.
                 process.is_whole |= process.is_ready && self.now.0.is_multiple_of(7);
@@ -140,7 +144,8 @@ impl World {
             if is_there(self) {
                 return;
             }
-            let (before, restarts) = (self.processes.clone(), self.restarted.len());
+            let before = self.processes.clone();
+            let restarts = self.restarted.len();
             self.step();
             let restarted = before.iter().find(|one| self.restarted.get(restarts) == Some(&one.name) && one.is_ready);
             let mut peers = before
@@ -220,7 +225,8 @@ fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
     assert_eq!(world.why_back(), "c2-3 is not ready after 1m 30s");
 
     let dense = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
-    (world.disk_start_time, world.now) = (dense.disk_start_time(), Timestamp(20 * 60_000));
+    world.disk_start_time = dense.disk_start_time();
+    world.now = Timestamp(20 * 60_000);
     assert_eq!(world.why_back(), "", "a node with full spinning disks needs longer");
     world.now = Timestamp(30 * 60_000);
     assert!(world.why_back().contains("is not ready"));
@@ -253,7 +259,8 @@ fn nodes_that_are_down_go_back_first_and_without_waiting_for_each_other() {
     world.processes.iter_mut().for_each(|process| process.is_whole = true);
     for name in ["c2-3", "c2-1"] {
         let node = world.process(name);
-        (node.running, node.is_ready) = (None, false);
+        node.running = None;
+        node.is_ready = false;
     }
     world.until(|world| world.restarted.len() == 7);
     assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-3")), "c2-1 has no majority yet");

@@ -66,7 +66,8 @@ pub async fn table(
         return Ok(([(header::CONTENT_TYPE, binary::CONTENT_TYPE)], body).into_response());
     }
     if table.len() > JSON_TABLE_ENTRIES_MAX {
-        let (entries, accept) = (table.len(), binary::CONTENT_TYPE);
+        let entries = table.len();
+        let accept = binary::CONTENT_TYPE;
         return Err(Failure::invalid(format!(
             "the table has {entries} entries, but JSON is limited to {JSON_TABLE_ENTRIES_MAX}; send `Accept: {accept}`"
         )));

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 /// The directory that is lost, and the one that is restored a minute later from an older copy.
 async fn lost_and_restored() -> (World, World) {
-    let (lost, restored) = (World::start().await, World::start().await);
+    let lost = World::start().await;
+    let restored = World::start().await;
     for world in [&lost, &restored] {
         world.propose(Command::Recover(RecoveryStep::Found { fleet: FleetId(1) })).await;
     }

@@ -120,7 +120,9 @@ impl Publisher {
             return Ok(());
         }
         let turn = Arc::clone(&self.refreshing).lock_owned().await;
-        let (publisher, view, version) = (Arc::clone(self), directory.local_view(), self.table().version);
+        let publisher = Arc::clone(self);
+        let view = directory.local_view();
+        let version = self.table().version;
         if super::read::changes(&view, version, 1)?.is_some() {
             return self.refresh(&view);
         }

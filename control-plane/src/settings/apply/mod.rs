@@ -33,7 +33,8 @@ pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Decision {
         return Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }.into());
     }
     let left = cells_of(set, &target, to.is_some())?;
-    let (since, by) = (set.time(), set.who());
+    let since = set.time();
+    let by = set.who();
     if bake_seconds == 0 {
         record.note = format!("changed immediately by {by}");
         settle(set, &mut record, &target, to.as_ref(), by);

@@ -148,8 +148,8 @@ mod tests {
     fn a_rollout_goes_on_after_the_bake_and_back_when_a_cell_that_has_it_is_less_well() {
         use CellHealth::{Failing, Gone, Ready, Silent, Unknown};
         let back = |why: &str| Next::Back { why: why.into() };
-        let (step, unseen) =
-            (|name| Next::Step { cell: cell(name), ready: 3 }, |name| Next::Unseen { cell: cell(name) });
+        let step = |name| Next::Step { cell: cell(name), ready: 3 };
+        let unseen = |name| Next::Unseen { cell: cell(name) };
         let fewer = || back("cell c1 has 2 nodes ready, down from 3 before the change");
         let silent = || back("no node of cell c1 answers");
         let failing = Failing { failed: 12, of: 900 };

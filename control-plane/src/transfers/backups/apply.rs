@@ -19,18 +19,22 @@ use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_replica::StoreError;
 
 pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
-    let (before, now) = (read::backups::plan(set.view)?, set.time());
+    let before = read::backups::plan(set.view)?;
+    let now = set.time();
     let mut plan = before.clone();
     match command {
         BackupCommand::SetBackupTarget(target) => {
             set.audit("target of backups".into(), before.target.as_ref(), Some(&target));
             if before.target.as_ref().is_none_or(|before| before.to != target.to) {
-                (plan.since, plan.last_drill, plan.last_good_drill) = (now, None, None);
+                plan.since = now;
+                plan.last_drill = None;
+                plan.last_good_drill = None;
             }
             if set.format >= V13 {
                 set.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(now));
             }
-            (plan.target, plan.revision) = (Some(target), plan.revision + 1);
+            plan.target = Some(target);
+            plan.revision = plan.revision + 1;
         }
         BackupCommand::SetBackupScope { scope, is_wanted } => {
             record_time(set, if is_wanted { keys::BACKUPS_STARTED_KEY } else { keys::BACKUPS_STOPPED_KEY });
@@ -68,7 +72,9 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
         BackupCommand::RefuseDrill { why } => plan.last_drill = Some((now, Some(why))),
         BackupCommand::ReplaceBackup { account } => {
             if let Some(mut record) = super::read::backup(set.view, account)? {
-                (record.is_unusable, record.backup.due, record.backup.why) = (true, now, None);
+                record.is_unusable = true;
+                record.backup.due = now;
+                record.backup.why = None;
                 put(set, account, Some(&record));
                 plan.revision += 1;
             }
@@ -126,7 +132,8 @@ fn note(
     let Some(mut record) = super::read::backup(set.view, account)? else { return Ok(()) };
     let backup = &mut record.backup;
     if backup.due == seen {
-        (backup.due, backup.why) = (next, ended.as_ref().err().cloned());
+        backup.due = next;
+        backup.why = ended.as_ref().err().cloned();
         // Setting the marker changes `due`, so this backup began afterwards.
         record.is_unusable &= ended.is_err();
     }
@@ -137,7 +144,8 @@ fn note(
 
 fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
     let id = record.restore.account_id;
-    let (account, running) = (read::account(set.view, id)?, read::backups::all_restoring(set.view)?);
+    let account = read::account(set.view, id)?;
+    let running = read::backups::all_restoring(set.view)?;
     let has_account = |cell: &CellId| {
         let is_target = read::moves::running(set.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);
@@ -179,14 +187,16 @@ fn note_restore(
 ) -> Result<(), StoreError> {
     let known = read::backups::restoring(set.view, account)?;
     let Some(mut record) = known.filter(|record| record.restore.began == began) else { return Ok(()) };
-    let (restore, running) = (&mut record.restore, keys::of_account(keys::RUNNING_RESTORES, account));
+    let restore = &mut record.restore;
+    let running = keys::of_account(keys::RUNNING_RESTORES, account);
     if !ends {
         outcome.failed = restore.outcome.failed.take().or(outcome.failed);
         restore.outcome = outcome;
         set.put_or_delete(running, Some(&record));
         return Ok(());
     }
-    (restore.outcome, restore.ended) = (outcome, Some(set.time()));
+    restore.outcome = outcome;
+    restore.ended = Some(set.time());
     if matches!(restore.what, Restored::Drill { .. }) {
         let failed = restore.outcome.failed.as_ref().map(|why| format!("account {account}: {why}"));
         if failed.is_none() {

@@ -42,7 +42,8 @@ pub fn routes(routes: Routes) -> Routes {
 
 async fn begin(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<BeginMove>) -> Reply<AccountMove> {
     if wanted.dry_run {
-        let (plan, now) = (plan::plan(&cx, id, wanted.to).await?, cx.env.clock.wall());
+        let plan = plan::plan(&cx, id, wanted.to).await?;
+        let now = cx.env.clock.wall();
         return Ok(Json(AccountMove {
             account_id: id,
             progress: Some(progress(&cx, &plan.source, &plan.target)),
@@ -103,7 +104,8 @@ async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Accou
 }
 
 async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
-    let (record, copies) = (latest(&cx, id).await?, read::moves::copies(&cx.directory.view().await?, id)?);
+    let record = latest(&cx, id).await?;
+    let copies = read::moves::copies(&cx.directory.view().await?, id)?;
     // The undo itself has taken over the copy.
     if record.state.keeps.is_some() && !record.state.has_ended() {
         return Ok(Json(shown(&cx, id, record).await));
@@ -150,8 +152,9 @@ async fn release(
 
 async fn list(State(cx): State<Context>) -> Reply<Moves> {
     let view = cx.directory.view().await?;
-    let (running, mut ended, copies) =
-        (super::read::all_running(&view)?, super::read::all_ended(&view)?, read::moves::all_copies(&view)?);
+    let running = super::read::all_running(&view)?;
+    let mut ended = super::read::all_ended(&view)?;
+    let copies = read::moves::all_copies(&view)?;
     drop(view);
     ended.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
     let all = running.into_iter().chain(ended.into_iter().take(MOVES_SHOWN));
@@ -178,7 +181,9 @@ fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
 /// A move as the API shows it. While it copies, both cells are asked how far it is.
 async fn shown(cx: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
     let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _, purpose } = record;
-    let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
+    let mut why = trouble;
+    let mut pause_ms = None;
+    let mut counted = None;
     let shown = match state.step {
         Step::Copying => {
             match join(plan::status(cx, &state.from, account_id), plan::status(cx, &state.to, account_id)).await {

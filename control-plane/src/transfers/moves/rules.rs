@@ -90,7 +90,8 @@ pub fn relieves(holds: Figures, source: &Load, target: &Load) -> Option<String> 
     let show = |amount: u64| {
         if matches!(dimension, Dimension::Bytes) { text::bytes(amount) } else { text::count(amount, "object") }
     };
-    let (held, share) = (show(holds.get(dimension)), show(source.share(dimension)));
+    let held = show(holds.get(dimension));
+    let share = show(source.share(dimension));
     with_it
         .has_more_headroom_than(source)
         .then(|| format!("it stores {held}, which exceeds the per-account share of {share}"))
@@ -105,7 +106,8 @@ mod tests {
     fn only_an_account_over_its_share_is_proposed_and_never_back_again() {
         let bytes = |bytes| Figures { bytes, ..Figures::default() };
         let cell = |used| Load { used: bytes(used), capacity: bytes(1_000), soft: SOFT_LIMITS };
-        let (fair, large) = (ACCOUNT_SHARE_PERCENT * 10, ACCOUNT_SHARE_PERCENT * 10 + 1);
+        let fair = ACCOUNT_SHARE_PERCENT * 10;
+        let large = ACCOUNT_SHARE_PERCENT * 10 + 1;
         assert_eq!(relieves(bytes(fair), &cell(fair + 100), &cell(0)), None);
         assert!(relieves(bytes(large), &cell(large + 100), &cell(0)).is_some());
         assert_eq!(relieves(bytes(large), &cell(large), &cell(100)), None, "the same move backwards");

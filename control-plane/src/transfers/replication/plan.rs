@@ -50,7 +50,8 @@ pub(super) fn locate(
 
 /// The accounts whose changes can affect where these buckets are.
 pub(super) fn owners(cx: &Context, buckets: &BTreeSet<String>) -> Result<BTreeSet<AccountId>, DirectoryError> {
-    let (view, mut owners) = (cx.directory.local_view(), BTreeSet::new());
+    let view = cx.directory.local_view();
+    let mut owners = BTreeSet::new();
     for bucket in buckets {
         owners.extend(read::bucket(&view, bucket)?.map(|known| known.account));
     }
@@ -97,7 +98,8 @@ pub(super) fn job(
     destinations: &Destinations,
     unreachable: &BTreeMap<CellId, Failure>,
 ) -> (Vec<Access>, Replicate) {
-    let (mut accesses, mut routes) = (Vec::new(), BTreeMap::new());
+    let mut accesses = Vec::new();
+    let mut routes = BTreeMap::new();
     let mut position = |access: Access| {
         accesses.iter().position(|known| *known == access).unwrap_or_else(|| {
             accesses.push(access);

@@ -53,7 +53,8 @@ fn answer(access: &Access, call: Call, settled: &mpsc::Sender<Vec<Settled>>) -> 
         };
         ok(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
     } else if call == (Call::Deliver { replica: access.cell.to_string().into() }) {
-        let (presence, position) = (Presence::Serving { epoch: Epoch(1) }, Bytes::new());
+        let presence = Presence::Serving { epoch: Epoch(1) };
+        let position = Bytes::new();
         ok(Receipt::Imported(Status {
             presence,
             step: 0,
@@ -74,7 +75,8 @@ fn answer(access: &Access, call: Call, settled: &mpsc::Sender<Vec<Settled>>) -> 
 }
 
 async fn link(env: &Env, access: Access, settled: mpsc::Sender<Vec<Settled>>) -> Link {
-    let (cell, account) = (access.cell.clone(), access.account);
+    let cell = access.cell.clone();
+    let account = access.account;
     let serve = move |body: Bytes| std::future::ready(answer(&access, call::decode(&body).expect("a call"), &settled));
     let routes = Router::new().route("/admin/v1/accounts/{account}/move", post(serve));
     let running = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
@@ -83,19 +85,21 @@ async fn link(env: &Env, access: Access, settled: mpsc::Sender<Vec<Settled>>) ->
 
 #[tokio::test]
 async fn each_cell_gets_replicas_sealed_to_it_and_only_a_refusal_fails_a_version() {
-    let (env, (sender, mut settled)) = (Env::for_tests(1), mpsc::channel(8));
+    let env = Env::for_tests(1);
+    let (sender, mut settled) = mpsc::channel(8);
     let homes = [("first", "c2"), ("in-other-cell", "c3"), ("retagged", "c3"), ("unreachable", "c4")];
     let mut destinations = Destinations::from(homes.map(|(bucket, home)| (bucket.into(), Ok((account(), cell(home))))));
     destinations.insert("refused".into(), Err(Failure::Permanent("not an allowed region".into())));
     let unreachable = [(cell("c4"), Failure::Transient("no answer".into()))].into();
-    let ((accesses, task), mut links) =
-        (plan::job(Source { cell: &cell("c1"), account: account(), job: 1 }, &destinations, &unreachable), Vec::new());
+    let (accesses, task) = plan::job(Source { cell: &cell("c1"), account: account(), job: 1 }, &destinations, &unreachable);
+    let mut links = Vec::new();
     assert_eq!(accesses.len(), 4, "{accesses:?}");
     for access in accesses {
         links.push(link(&env, access, sender.clone()).await);
     }
     let last = Arc::new(Mutex::new(Replicated::default()));
-    let (pace, reported) = (Pace::new(env.clock.clone(), u64::MAX, &Window::default()), Arc::clone(&last));
+    let pace = Pace::new(env.clock.clone(), u64::MAX, &Window::default());
+    let reported = Arc::clone(&last);
     let run = Run { links, pace, env: env.clone(), report: Arc::new(move |report| *reported.lock() = report) };
     let mut settled = tokio::select! {
         ended = task.run(run) => panic!("{ended:?}"),

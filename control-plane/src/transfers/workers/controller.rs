@@ -48,7 +48,8 @@ impl Job for TrackWorkers {
         }
         for worker in changed {
             tracing::info!(worker = worker.name, "a transfer worker has connected");
-            let (name, record) = (worker.name.clone(), worker.record.clone());
+            let name = worker.name.clone();
+            let record = worker.record.clone();
             directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
         }
         Ok(RECONCILE_INTERVAL)

@@ -61,7 +61,8 @@ impl Task for BackUp {
 
     fn run(self, run: Run<Self::Report>) -> Running<Written> {
         Box::pin(async move {
-            let ([link], copied) = (run.links()?, &AtomicU64::new(0));
+            let [link] = run.links()?;
+            let copied = &AtomicU64::new(0);
             let _memory = run.pace.window.reserve_backup().await;
             let (archive, _) = self.chain.open(&run.env).await.map_err(decline)?;
             archive.check_writable().await.map_err(decline)?;
@@ -143,7 +144,8 @@ impl Task for RestoreAccount {
 
     fn run(self, run: Run<Self::Report>) -> Running<Restoring> {
         Box::pin(async move {
-            let ([link], mut outcome) = (run.links()?, self.outcome);
+            let [link] = run.links()?;
+            let mut outcome = self.outcome;
             let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
             let reader = Reader::new(&archive, &chain, link, run.pace.clone(), self.is_drill);
             let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));
@@ -189,7 +191,8 @@ impl Task for RestoreLockedObjects {
 impl RestoreObjects {
     fn restore(self, run: Run<Report<Restoring>>, keeps_locks: bool) -> Running<Restoring> {
         Box::pin(async move {
-            let ([link], mut outcome) = (run.links()?, RestoreOutcome::default());
+            let [link] = run.links()?;
+            let mut outcome = RestoreOutcome::default();
             let (archive, chain) = self.chain.open(&run.env).await.map_err(decline)?;
             let reader = Reader::new(&archive, &chain, link, run.pace.clone(), true);
             let progress = |outcome: &RestoreOutcome| (run.report)(Restoring::progress(outcome));

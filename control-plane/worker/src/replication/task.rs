@@ -129,9 +129,11 @@ impl Replicator {
 
     /// Processes the queues one page at a time, most overdue first.
     async fn all_queues(&self) -> ! {
-        let (mut waiting, mut begun) = (BTreeMap::<Queue, Pass>::new(), BTreeSet::new());
-        let (mut running, mut asking, mut look) =
-            (FuturesUnordered::new(), FuturesUnordered::new(), interval(QUEUES_LOOK));
+        let mut waiting = BTreeMap::<Queue, Pass>::new();
+        let mut begun = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        let mut asking = FuturesUnordered::new();
+        let mut look = interval(QUEUES_LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_first = true;
         loop {
@@ -171,7 +173,8 @@ impl Replicator {
 
     /// Also reports the first success, which tells the control plane that an idle job works.
     fn report_listing(&self, found: &Result<Vec<Queue>, CodedFailure>, is_first: bool) {
-        let (trouble, mut report) = (found.as_ref().err().map(CodedFailure::to_string), self.report.lock());
+        let trouble = found.as_ref().err().map(CodedFailure::to_string);
+        let mut report = self.report.lock();
         if is_first || report.trouble != trouble {
             report.trouble = trouble;
             report.code = found.as_ref().err().map(|failure| failure.code);
@@ -186,8 +189,8 @@ impl Replicator {
             pass.has_left_some = true;
             false
         });
-        let (now, most) =
-            (self.run.env.clock.now(), if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX });
+        let now = self.run.env.clock.now();
+        let most = if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
         if has_more {
             return Some(Pass { due: now, ..pass });
         }
@@ -196,19 +199,22 @@ impl Replicator {
 
     /// Returns false at the end of the queue.
     async fn page(&self, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
-        let (cell, read) = (self.cell().fork(), Call::Queued { queue, after: pass.after.clone() });
+        let cell = self.cell().fork();
+        let read = Call::Queued { queue, after: pass.after.clone() };
         let versions: Vec<Queued> = cell.call(&read).await?;
         let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
         let mut pages = SealedPages::from([(0, Ok(versions.clone()))]);
         for source in self.other_sources(&versions) {
             pages.insert(source, self.run.links[source].call(&read).await);
         }
-        let (silent, count) = (Mutex::new(std::mem::take(&mut pass.silent)), versions.len());
+        let silent = Mutex::new(std::mem::take(&mut pass.silent));
+        let count = versions.len();
         let one = |version| self.replicate(version, &pages, &silent).boxed();
         let ended: Vec<_> = stream::iter(versions).map(one).buffer_unordered(REPLICAS_AT_ONCE).collect().await;
         let settled = self.count(queue, ended);
-        (pass.after, pass.silent, pass.has_left_some) =
-            (last, silent.into_inner(), pass.has_left_some || settled.len() < count);
+        pass.after = last;
+        pass.silent = silent.into_inner();
+        pass.has_left_some = pass.has_left_some || settled.len() < count;
         if !settled.is_empty() {
             cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: settled }).await?;
         }
@@ -227,7 +233,9 @@ impl Replicator {
 
     /// Reports the attempts of a page. Returns the versions whose status changes.
     fn count(&self, queue: Queue, ended: Vec<(Settled, Option<Failure>)>) -> Vec<Settled> {
-        let (mut settled, mut last_failure, mut report) = (Vec::new(), None, self.report.lock());
+        let mut settled = Vec::new();
+        let mut last_failure = None;
+        let mut report = self.report.lock();
         for (version, failure) in ended {
             let (outcome, counter) = match &failure {
                 None => (Some(version.outcome), &mut report.completed),

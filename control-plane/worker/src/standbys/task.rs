@@ -47,7 +47,8 @@ impl Task for UpdateStandby {
     fn run(self, run: Run<StandbyReport>) -> BoxFuture<'static, Result<StandbyReport, TaskError>> {
         Box::pin(async move {
             let [home, copy] = run.links()?;
-            let (series, started) = (self.series, run.env.clock.now());
+            let series = self.series;
+            let started = run.env.clock.now();
             let mut follower = Follower {
                 run: &run,
                 home,
@@ -89,18 +90,21 @@ struct Follower<'a> {
 impl Follower<'_> {
     /// Transfers some pages. Returns the final report if the digests differ.
     async fn round(&mut self) -> Result<Option<StandbyReport>, Interruption> {
-        let (Run { env, pace, report, .. }, is_first) = (self.run, self.status.is_none());
+        let Run { env, pace, report, .. } = self.run;
+        let is_first = self.status.is_none();
         let status = match self.series.status(self.copy, self.status.take()).await {
             // A permanent failure would have the standby rebuilt, but only this job is over.
             Err(Interruption::Stop(why)) => return Err(Interruption::Stop(Failure::Transient(why.to_string()))),
             status => status?,
         };
-        let (now, step) = (env.clock.now(), status.step);
+        let now = env.clock.now();
+        let step = status.step;
         let proves = self.compared.is_none_or(|compared| now >= compared + COMPARE_EVERY);
         let followed =
             Box::pin(standby::follow((self.home, self.copy), self.series.began, status, proves, pace)).await?;
         if let Some(digests) = followed.digests {
-            let (differs, position) = (digests.difference().is_some(), followed.status.read_to.unwrap_or(0));
+            let differs = digests.difference().is_some();
+            let position = followed.status.read_to.unwrap_or(0);
             let found = StandbyReport::Digests { digests, position, after: now - self.started };
             if differs {
                 return Ok(Some(found));

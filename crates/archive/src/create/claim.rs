@@ -21,7 +21,8 @@ pub struct Claim {
 
 /// Claims an unused name, or an unfinished archive of the same directory.
 pub fn begin(bucket: &Bucket, name: &Name, directory: RawPath) -> Result<Claim> {
-    let (head, url) = (Head::find(bucket, name)?, bucket.url(&name.0));
+    let head = Head::find(bucket, name)?;
+    let url = bucket.url(&name.0);
     let conflict = match head.as_ref().map(|head| &head.header) {
         Some(header) if header.summary.is_some() => format!("the archive {url} already exists"),
         Some(header) if header.directory != directory => {
@@ -38,9 +39,11 @@ pub fn take(bucket: &Bucket, name: &Name, directory: RawPath, replaces: Option<&
     if replaces.is_some() {
         refuse_nested(bucket, name)?;
     }
-    let (id, started) = (format!("{:032x}", bucket.env.rng.u128()), bucket.env.clock.wall());
+    let id = format!("{:032x}", bucket.env.rng.u128());
+    let started = bucket.env.clock.wall();
     let header = Header { bulkhead_archive: FORMAT, id, started, directory, has_acls: true, summary: None };
-    let (key, body) = (name.manifest(), manifest::line(&header));
+    let key = name.manifest();
+    let body = manifest::line(&header);
     let put = bucket.call(Method::PUT, &key).expecting(replaces).content_md5(md5(&body)).body(body);
     let etag = confirm(bucket, name, &header, put.send().and_then(|response| etag(&response)))?;
     Ok(Claim { name: name.clone(), header, etag, is_resumed: replaces.is_some() })

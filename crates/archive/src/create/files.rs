@@ -129,7 +129,8 @@ impl Files<'_> {
 
     fn copied(&self, item: &mut Item) {
         if let Some(old) = &item.old {
-            (item.new.etag, item.new.blake3) = (old.etag.clone(), old.blake3.clone());
+            item.new.etag = old.etag.clone();
+            item.new.blake3 = old.blake3.clone();
             self.bucket.monitor.done.add(old.size);
         }
     }
@@ -157,12 +158,15 @@ impl Files<'_> {
                 return Ok(());
             }
         };
-        let (mut again, mut is_busy, mut is_too_large) = (Vec::new(), false, false);
+        let mut again = Vec::new();
+        let mut is_busy = false;
+        let mut is_too_large = false;
         for (item, outcome) in items.into_iter().zip(outcomes) {
             match outcome {
                 Ok(etag) if etag == item.old_etag() => again.push(item),
                 Err(failure) if failure.status >= 500 || failure.code == "BatchTooLarge" => {
-                    (is_busy, is_too_large) = (is_busy || failure.status >= 500, true);
+                    is_busy = is_busy || failure.status >= 500;
+                    is_too_large = true;
                     again.push(item);
                 }
                 // An earlier try may have succeeded.
@@ -192,7 +196,8 @@ impl Files<'_> {
         } else {
             let mut bytes = Vec::with_capacity(opened.size as usize);
             (&file).take(opened.size).read_to_end(&mut bytes)?;
-            (item.new.size, item.new.blake3) = (bytes.len() as u64, blake3::hash(&bytes).to_string());
+            item.new.size = bytes.len() as u64;
+            item.new.blake3 = blake3::hash(&bytes).to_string();
             Some(bytes.into())
         };
         if item.new.size != opened.size || has_changed(&file, &opened)? {
@@ -222,7 +227,8 @@ impl Files<'_> {
     }
 
     fn upload(&self, item: &mut Item, mut contents: impl Read + Seek) -> Result<()> {
-        let (key, progress) = (self.key(item), |bytes| self.bucket.monitor.done.add(bytes));
+        let key = self.key(item);
+        let progress = |bytes| self.bucket.monitor.done.add(bytes);
         let mut parts = Parts::new(&mut contents, item.new.size);
         let etag = match &item.existing {
             Some(etag) if *etag == parts.etag()? => {
@@ -252,8 +258,9 @@ impl Files<'_> {
         if etag.is_empty() {
             return Err(Error::Response("ETag"));
         }
-        (item.new.etag, item.new.size, item.new.blake3) =
-            (etag, parts.hasher.count(), parts.hasher.finalize().to_string());
+        item.new.etag = etag;
+        item.new.size = parts.hasher.count();
+        item.new.blake3 = parts.hasher.finalize().to_string();
         Ok(())
     }
 

@@ -87,7 +87,8 @@ impl<'a> Matcher<'a> {
     pub fn delta(&self, part: &Part) -> Result<DeltaWriter> {
         let fingerprint = |bytes: &[u8]| (!is_zeros(bytes)).then(|| self.account.key.fingerprint(bytes));
         let fingerprints: Vec<_> = part.pieces.iter().map(|bytes| fingerprint(bytes)).collect();
-        let (mut known, mut missing) = (HashMap::new(), Vec::new());
+        let mut known = HashMap::new();
+        let mut missing = Vec::new();
         let mut window = self.window.lock();
         self.advance(&mut window, part.offset)?;
         for fingerprint in fingerprints.iter().flatten() {

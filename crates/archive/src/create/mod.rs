@@ -35,7 +35,9 @@ pub struct Created {
 
 /// Files that change or cannot be read are reported as problems. Any other failure leaves the archive unfinished.
 pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&str>) -> Result<Created> {
-    let (name, tree, monitor) = (Name::new(name)?, Tree::open(directory)?, &bucket.monitor);
+    let name = Name::new(name)?;
+    let tree = Tree::open(directory)?;
+    let monitor = &bucket.monitor;
     let absolute = std::path::absolute(directory)?.components().collect::<std::path::PathBuf>();
     let directory = RawPath(absolute.into_os_string().into_vec());
     match dedup::is_enabled(bucket) {
@@ -49,7 +51,8 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
         None => find_previous(bucket, &name, &directory)?,
     };
     monitor.total.add(previous.as_ref().map_or(0, |archive| archive.summary.totals.bytes));
-    let (mut spool, mut unchanged_files) = (Spool::new()?, 0);
+    let mut spool = Spool::new()?;
+    let mut unchanged_files = 0;
     let claim = claim::begin(bucket, &name, directory)?;
     let account = Account::new(bucket, &name.manifest())?;
     let files =
@@ -83,7 +86,9 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
 
 /// The latest finished archive next to `name`, preferably of the same directory.
 fn find_previous<'b>(bucket: &'b Bucket, name: &Name, directory: &RawPath) -> Result<Option<Archive<'b>>> {
-    let (parent, mut recent, mut best) = (name.0.trim_end_matches(|c| c != '/'), BTreeSet::new(), None::<Head>);
+    let parent = name.0.trim_end_matches(|c| c != '/');
+    let mut recent = BTreeSet::new();
+    let mut best = None::<Head>;
     for object in bucket.listing(parent).query("delimiter", "/").items() {
         let Some(object) = usable(bucket, parent, object)? else { break };
         recent.extend(object.key.strip_suffix(MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())));
@@ -91,7 +96,8 @@ fn find_previous<'b>(bucket: &'b Bucket, name: &Name, directory: &RawPath) -> Re
             recent.pop_first();
         }
     }
-    let (rank, mut matched_at) = (|head: &Head| (head.header.directory == *directory, head.header.started), None);
+    let rank = |head: &Head| (head.header.directory == *directory, head.header.started);
+    let mut matched_at = None;
     for (modified, name) in recent.into_iter().rev() {
         // Several archives can have the same time in a listing.
         if matched_at.as_ref().is_some_and(|time| *time != modified) {

@@ -57,7 +57,8 @@ impl Spool {
 
     pub fn add(&mut self, entry: Entry, old: Option<Entry>) -> Result<()> {
         let line = manifest::line(&entry);
-        let (new, len) = (self.len, line.len() as u64);
+        let new = self.len;
+        let len = line.len() as u64;
         self.len += len;
         self.totals.add(&entry);
         if entry.kind == Kind::File {
@@ -89,7 +90,8 @@ impl Spool {
         };
         let header = finished_header(&claim.header, summary);
 
-        let (key, first) = (claim.name.manifest(), manifest::line(&header));
+        let key = claim.name.manifest();
+        let first = manifest::line(&header);
         self.repeats.iter_mut().for_each(|repeat| repeat.new += first.len() as u64);
         self.lines.rewind().map_err(Error::Scratch)?;
         let mut parts = Parts::new(first.as_slice().chain(self.lines.get_ref()), first.len() as u64 + self.len);
@@ -111,11 +113,13 @@ fn finished_header(claimed: &Header, mut summary: Summary) -> Header {
 }
 
 fn delta(files: &Files<'_>, part: &Part, repeats: &[Repeat]) -> DeltaWriter {
-    let (mut delta, mut done) = (DeltaWriter::default(), 0);
+    let mut delta = DeltaWriter::default();
+    let mut done = 0;
     if let Some(previous) = files.previous {
         let source = ObjectName { bucket: files.bucket.name.clone(), key: previous.name.manifest() };
         for Repeat { new, old, len } in longest_within(part, repeats) {
-            let (start, mut offset) = ((new - part.offset) as usize, previous.header_len + old);
+            let start = (new - part.offset) as usize;
+            let mut offset = previous.header_len + old;
             delta.literal(&part.bytes[done..start]);
             done = start + len as usize;
             for bytes in part.bytes[start..done].chunks(PIECE_BYTES_MAX) {
@@ -135,7 +139,8 @@ fn delta(files: &Files<'_>, part: &Part, repeats: &[Repeat]) -> DeltaWriter {
 fn longest_within(part: &Part, repeats: &[Repeat]) -> Vec<Repeat> {
     let size = part.bytes.len() as u64;
     let clip = |repeat: &Repeat| {
-        let (start, end) = (repeat.new.max(part.offset), (repeat.new + repeat.len).min(part.offset + size));
+        let start = repeat.new.max(part.offset);
+        let end = (repeat.new + repeat.len).min(part.offset + size);
         (start + REPEAT_BYTES_MIN <= end).then(|| Repeat {
             new: start,
             old: repeat.old + start - repeat.new,

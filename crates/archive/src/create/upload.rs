@@ -55,9 +55,11 @@ impl<R: Read> Parts<R> {
         let wanted = PART_BYTES.max(self.size / PARTS_MAX).min(self.stream.limit());
         data.reserve_exact(wanted as usize);
         let read = self.stream.by_ref().take(wanted).read_to_end(&mut data)? as u64;
-        let (mut data, is_end) = (Bytes::from(data), read < wanted || self.stream.limit() == 0);
+        let mut data = Bytes::from(data);
+        let is_end = read < wanted || self.stream.limit() == 0;
         let pieces: Vec<_> = cut(&data, is_end).map(|piece| data.slice_ref(piece)).collect();
-        let (offset, bytes) = (self.hasher.count(), data.split_to(pieces.iter().map(Bytes::len).sum()));
+        let offset = self.hasher.count();
+        let bytes = data.split_to(pieces.iter().map(Bytes::len).sum());
         self.rest = (!is_end).then(|| data.to_vec());
         self.hasher.update(&bytes);
         Ok(Part { offset, bytes, pieces })
@@ -99,7 +101,8 @@ impl Upload<'_> {
             .inspect(|_| progress(parts.size));
         }
         let _turn = self.bucket.large_transfer.lock();
-        let ((id, stored), mut list) = (self.begin()?, String::new());
+        let (id, stored) = self.begin()?;
+        let mut list = String::new();
         let send = |(number, part): (u32, Part)| {
             let digest = md5(&part.bytes);
             let etag = match stored.get(&number) {

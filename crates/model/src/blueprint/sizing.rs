@@ -91,7 +91,8 @@ impl Blueprint {
 
     /// The memory that a node's machine needs when the cell is full. Leaves at least a fifth to the operating system.
     pub fn memory_bytes(&self) -> u64 {
-        let (capacity, sizes) = (&self.capacity, &self.sizes);
+        let capacity = &self.capacity;
+        let sizes = &self.sizes;
         // Every object may end in a partial chunk.
         let whole = capacity.bytes / u64::from(sizes.chunk_bytes);
         let further_shards = self.erasure().map_or(0, |erasure| {
@@ -160,14 +161,16 @@ impl Blueprint {
 
     /// The least traffic of a node in its busier direction, at the declared rates while an AZ is down.
     pub(super) fn network_bytes_per_second(&self) -> u64 {
-        let (puts, gets) = (self.capacity.puts_per_second, self.capacity.gets_per_second);
+        let puts = self.capacity.puts_per_second;
+        let gets = self.capacity.gets_per_second;
         let object_bytes = self.capacity.bytes_per_second / (puts + gets).max(1);
         // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
         let copies = object_bytes * puts.max((puts + gets) / 2);
         // An AZ also receives two thirds of its new shards, and the shards that it lacks for its half of the GETs.
         let coded = self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min);
         let shards = coded.map_or(0, |erasure| {
-            let (data, own) = (erasure.scheme.data() as u64, erasure.scheme.per_az() as u64);
+            let data = erasure.scheme.data() as u64;
+            let own = erasure.scheme.per_az() as u64;
             object_bytes / data * (puts * own * 2 / 3 + gets * (data - own) / 2)
         });
         self.node_share(copies + shards)

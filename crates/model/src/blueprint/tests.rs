@@ -42,7 +42,8 @@ fn a_blueprint_that_does_not_mention_what_is_new_hashes_as_before() {
     }
     let mut plain = dev.clone();
     plain.capacity = Capacity::holding(1 << 30, 10, 10);
-    (plain.slo, plain.certification) = (Slo::default(), Certification::default());
+    plain.slo = Slo::default();
+    plain.certification = Certification::default();
     let canonical = serde_json::to_string(&plain).expect("plain values");
     assert!(!canonical.contains("slo") && !canonical.contains("certification") && !canonical.contains("per_second"));
     let mut other = dev.clone();
@@ -91,7 +92,8 @@ fn an_account_s_defaults_are_part_of_the_blueprint_and_checked() {
 #[test]
 fn a_new_account_gets_what_the_blueprint_says_or_a_quarter_of_the_cell() {
     let dev = Blueprint::parse(DEV).expect("valid");
-    let (bytes, objects) = (dev.capacity.bytes, dev.capacity.objects);
+    let bytes = dev.capacity.bytes;
+    let objects = dev.capacity.objects;
     let quota = |bytes, objects| Quota { bytes: Some(bytes), objects: Some(objects), buckets: None };
     assert_eq!(dev.account_quota(), quota(bytes / 4, objects / 4));
     let with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_quota]\n{text}\n"));

@@ -139,8 +139,8 @@ impl Blueprint {
     }
 
     fn validate_limits(&self) -> Result<(), BlueprintError> {
-        let (AccountQuota { bytes, objects }, whole) =
-            (self.account_quota, "a quota must fit within the cell's capacity");
+        let AccountQuota { bytes, objects } = self.account_quota;
+        let whole = "a quota must fit within the cell's capacity";
         self.check("account_quota.bytes", bytes.unwrap_or(1), 1, self.capacity.bytes, whole)?;
         self.check("account_quota.objects", objects.unwrap_or(1), 1, self.capacity.objects, whole)?;
         let inline = self.capacity.inline_bytes.unwrap_or(0);
@@ -161,7 +161,8 @@ impl Blueprint {
     }
 
     fn validate_certification(&self) -> Result<(), BlueprintError> {
-        let (capacity, slo) = (&self.capacity, &self.slo);
+        let capacity = &self.capacity;
+        let slo = &self.slo;
         let rate = "cells have a limited size; add cells for more capacity";
         self.check("capacity.puts_per_second", capacity.puts_per_second, 0, 1_000_000, rate)?;
         self.check("capacity.gets_per_second", capacity.gets_per_second, 0, 10_000_000, rate)?;

@@ -173,7 +173,8 @@ impl Decoder {
                 return Err(Malformed("it is not a routing table, or has an unknown format"));
             }
             self.table.version = u64::from_le_bytes(version);
-            (self.begun, self.digest) = (true, Sha256::new_with_prefix(head));
+            self.begun = true;
+            self.digest = Sha256::new_with_prefix(head);
             return Ok(Some(HEAD));
         }
         let Some([kind, s0, s1, l0, l1, l2, l3]) = bytes.first_chunk::<SECTION_HEAD>().copied() else {

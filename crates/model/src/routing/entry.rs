@@ -140,7 +140,9 @@ pub fn write(into: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 
 /// Splits off a field that has its length in front. Returns the field and the rest.
 fn part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (mut len, mut shift, mut rest) = (0_usize, 0, bytes);
+    let mut len = 0_usize;
+    let mut shift = 0;
+    let mut rest = bytes;
     loop {
         let (byte, after) = rest.split_first()?;
         rest = after;
@@ -217,7 +219,8 @@ pub fn check<K: PackedKey, V: PackedValue>(bytes: &[u8], shard: usize) -> Result
         return Err(Malformed("a shard has more than 4 GiB"));
     }
     let cut_off = Malformed("an entry is truncated");
-    let (mut rest, mut last): (_, Option<&[u8]>) = (bytes, None);
+    let mut rest = bytes;
+    let mut last: Option<&[u8]> = None;
     while !rest.is_empty() {
         let (key, after) = part(rest).ok_or(cut_off)?;
         let (value, after) = part(after).ok_or(cut_off)?;
@@ -227,7 +230,8 @@ pub fn check<K: PackedKey, V: PackedValue>(bytes: &[u8], shard: usize) -> Result
         if last.is_some_and(|last| last >= key) || shard_of(key) != shard {
             return Err(Malformed("an entry is out of order or in the wrong shard"));
         }
-        (rest, last) = (after, Some(key));
+        rest = after;
+        last = Some(key);
     }
     Ok(())
 }
@@ -253,7 +257,8 @@ mod tests {
     #[test]
     fn lengths_of_more_than_a_byte_are_read_back() {
         for len in [0, 1, 127, 128, 300, 20_000] {
-            let (mut bytes, key) = (Vec::new(), vec![7; len]);
+            let mut bytes = Vec::new();
+            let key = vec![7; len];
             write(&mut bytes, &key, b"v");
             let entry = at(&bytes, 0).expect("an entry");
             assert_eq!((entry.key, entry.value), (&key[..], &b"v"[..]));

@@ -198,7 +198,8 @@ impl Shard {
         let len = entry::entries(&bytes).count();
         // A third of the slots stays empty.
         let slots = len + len / 2 + 1;
-        let (mut tags, mut starts) = (vec![0; slots].into_boxed_slice(), vec![0; slots].into_boxed_slice());
+        let mut tags = vec![0; slots].into_boxed_slice();
+        let mut starts = vec![0; slots].into_boxed_slice();
         for entry in entry::entries(&bytes) {
             let (mut at, tag) = place(hash(entry.key), slots);
             while tags[at] != 0 {
@@ -354,7 +355,8 @@ mod tests {
 
     #[test]
     fn it_holds_what_an_ordinary_map_holds() {
-        let (mut names, mut expected) = (Names::default(), HashMap::new());
+        let mut names = Names::default();
+        let mut expected = HashMap::new();
         // Few names and many steps, so that entries are overwritten and removed. The sequence is fixed, not random.
         let mut step = 1_u64;
         for n in 0..4_000 {

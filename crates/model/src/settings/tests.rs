@@ -64,7 +64,8 @@ fn the_accounts_of_a_share_never_change_by_accident() {
 
 #[test]
 fn a_share_has_its_part_of_the_accounts_and_keeps_them_when_it_grows() {
-    let (small, large) = (shares(&[(10, "all")]), shares(&[(25, "all"), (25, "reads")]));
+    let small = shares(&[(10, "all")]);
+    let large = shares(&[(25, "all"), (25, "reads")]);
     let count = |held: &SettingValue, value: &str| {
         let of = |n| held.of(SECOND_TRIES.name, Some(account(n))).to_string();
         (0..10_000).filter(|n| of(*n) == value).count()

@@ -150,8 +150,10 @@ impl<'r> Run<'r> {
             }
             (state.status.position.clone(), state.pages_max)
         };
-        let (memory, since) = (pace.window.try_reserve_batch(), self.pace.clock.now());
-        let (pages_max, blob_bytes) = (if memory.is_some() { wanted } else { 1 }, pace.window.limit());
+        let memory = pace.window.try_reserve_batch();
+        let since = self.pace.clock.now();
+        let pages_max = if memory.is_some() { wanted } else { 1 };
+        let blob_bytes = pace.window.limit();
         let export = ExportPages { follower: self.target.follower(), position, stored, pages_max, blob_bytes };
         let batch: Batch = match self.source.call_if_known(&Call::ExportPages(export)).await {
             Ok(Some(batch)) => batch,
@@ -168,7 +170,8 @@ impl<'r> Run<'r> {
     async fn stage(&self, Batch { pages, has_blobs }: Batch) -> Result<Pending, Failure> {
         let last =
             pages.last().ok_or_else(|| Failure::Transient("an export was empty".into()).of(&self.source.cell))?;
-        let (end, is_last) = (last.position.clone(), last.is_last || last.page.is_none());
+        let end = last.position.clone();
+        let is_last = last.is_last || last.page.is_none();
         let pages: Vec<_> = pages.into_iter().filter_map(|one| Some((one.page?, one.position))).collect();
         self.pace.spend(pages.iter().map(|(page, _)| page.len() as u64).sum()).await;
         let mut staged = None;
@@ -186,7 +189,8 @@ impl<'r> Run<'r> {
     }
 
     async fn send_chunks(&self, batch: Result<Pending, Failure>) -> Result<Pending, Failure> {
-        let (batch, mut signal) = (batch?, Some(&self.needs_batch));
+        let batch = batch?;
+        let mut signal = Some(&self.needs_batch);
         if let Some((node, Staged { import, blobs })) = &batch.staged {
             let mut unread: u64 = blobs.iter().map(|blob| blob.len).sum();
             let read = |blob: Blob, (index, len): (u32, u32)| {
@@ -212,7 +216,8 @@ impl<'r> Run<'r> {
     /// Returns whether the copy has caught up if the run ends with this batch, and otherwise `None`.
     async fn import(&self, batch: Pending) -> Result<Option<bool>, Failure> {
         let node = batch.staged.as_ref().map_or(self.target, |(node, _)| node);
-        let (staged, since) = (batch.staged.as_ref().map(|(_, staged)| staged.import), self.pace.clock.now());
+        let staged = batch.staged.as_ref().map(|(_, staged)| staged.import);
+        let since = self.pace.clock.now();
         let mut rest = &batch.pages[..];
         while !rest.is_empty() {
             let before = self.state.lock().status.clone();
@@ -249,7 +254,9 @@ impl<'r> Run<'r> {
         pages: Vec<Bytes>,
         staged: Option<u64>,
     ) -> Result<ImportedPages, Failure> {
-        let (began, step, page) = (self.began, copy.step, pages[0].clone());
+        let began = self.began;
+        let step = copy.step;
+        let page = pages[0].clone();
         if staged.is_some() || !self.state.lock().is_target_old {
             let import = ImportPages { began, step, position: copy.position.clone(), pages, staged };
             match node.call_if_known(&Call::ImportPages(import)).await? {
@@ -270,7 +277,8 @@ impl<'r> Run<'r> {
                 join(responding(self.source), responding(self.target)).await;
             if !sources.is_empty() && !targets.is_empty() {
                 let state = &mut *self.state.lock();
-                (state.sources.links, state.targets.links) = (sources, targets);
+                state.sources.links = sources;
+                state.targets.links = targets;
                 state.is_busy = false;
             }
             self.note_busy(is_source_busy || is_target_busy);

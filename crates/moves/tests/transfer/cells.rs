@@ -102,7 +102,8 @@ impl State {
             Call::Export { position, .. } => ok(self.export(number(&position), number(&position))),
             Call::ExportPages(wanted) => {
                 let count = wanted.blob_bytes.div_ceil((self.chunks << 20).max(1)).min(wanted.pages_max.into());
-                let (from, stored) = (number(&wanted.position), number(&wanted.stored));
+                let from = number(&wanted.position);
+                let stored = number(&wanted.stored);
                 let pages = (from..self.pages.min(from + count)).map(|from| self.export(from, stored)).collect();
                 ok(Batch { pages, has_blobs: self.chunks > 0 })
             }
@@ -132,12 +133,14 @@ impl State {
 
 impl Transport for Cells {
     fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let (state, node) = (Arc::clone(&self.0), request.uri().port_u16().expect("a port"));
+        let state = Arc::clone(&self.0);
+        let node = request.uri().port_u16().expect("a port");
         Box::pin(async move {
             let call: Call = call::decode(&whole(request.into_body(), usize::MAX).await?).expect("a call");
             if let Call::WriteChunk { .. } = call {
                 let free = {
-                    let (mut state, now) = (state.lock(), Clock::system().now());
+                    let mut state = state.lock();
+                    let now = Clock::system().now();
                     let free = state.link_free.map_or(now, |free| free.max(now)) + state.chunk_time;
                     *state.link_free.insert(free)
                 };
@@ -176,7 +179,8 @@ impl Cells {
 
     /// Copies everything without a failure. Returns the milliseconds that it took.
     pub async fn copy(&self, names: (&str, &str), pace: Pace) -> u128 {
-        let (since, mut status) = (pace.clock.now(), self.0.lock().status());
+        let since = pace.clock.now();
+        let mut status = self.0.lock().status();
         loop {
             let moved = self.run(names, status, &pace).await.expect("no call fails");
             if moved.has_caught_up {

@@ -85,7 +85,8 @@ async fn a_busy_cell_slows_a_transfer_in_the_middle_of_an_object_but_not_a_cutov
 
 #[tokio::test(start_paused = true)]
 async fn jobs_share_a_window_and_each_gets_two_thirds_of_an_equal_part() {
-    let (window, jobs) = (Window::default(), [32, 32, 640, 100_000].map(|chunks| Cells::new(1_000, chunks)));
+    let window = Window::default();
+    let jobs = [32, 32, 640, 100_000].map(|chunks| Cells::new(1_000, chunks));
     let check = async {
         let written = join_all(jobs.iter().map(|cells| cells.written_in(20))).await;
         // While a job is between two runs, the others use its part.
@@ -97,7 +98,9 @@ async fn jobs_share_a_window_and_each_gets_two_thirds_of_an_equal_part() {
 #[tokio::test(start_paused = true)]
 async fn a_hung_cell_leaves_room_for_other_jobs_even_to_the_same_target() {
     for targets in [["c2"; 6], ["c2", "c3", "c4", "c5", "c6", "c7"]] {
-        let (window, hung, healthy) = (Window::default(), Cells::new(1, 100_000), Cells::new(10, 32));
+        let window = Window::default();
+        let hung = Cells::new(1, 100_000);
+        let healthy = Cells::new(10, 32);
         let check = async {
             hung.written_in(3).await;
             hung.0.lock().hung_nodes = SOURCE.into();

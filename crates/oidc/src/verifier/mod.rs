@@ -85,7 +85,8 @@ impl Verifier {
 
     /// Decides about a token, and begins a fetch if one is needed and there is room for it.
     fn step(&self, named: Named, hosts: &AllowedHosts, token: &Token) -> Result<Step, TokenError> {
-        let (now, mut kept) = (self.env.clock.now(), self.kept.lock());
+        let now = self.env.clock.now();
+        let mut kept = self.kept.lock();
         if let Some(issuer) = kept.get_mut(&named) {
             issuer.used = now;
             if let Some(step) = issuer.step(token, now)? {
@@ -103,7 +104,8 @@ impl Verifier {
 
     /// Fetches in a task of its own, so that it ends even if nobody waits any more.
     fn fetch(&self, named: Named, hosts: AllowedHosts) -> Fetch {
-        let (env, kept) = (self.env.clone(), Arc::clone(&self.kept));
+        let env = self.env.clone();
+        let kept = Arc::clone(&self.kept);
         let work = async move {
             let fetched = timeout(ISSUER_FETCH_TIMEOUT, fetch::keys(&env, &hosts, &named.1)).await;
             let fetched = fetched.unwrap_or_else(|_| Err(late(&named.1)));

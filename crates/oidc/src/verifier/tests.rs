@@ -44,7 +44,8 @@ struct Signer {
 
 impl Signer {
     fn new(id: &'static str) -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
         Self { id, pair: EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).expect("a key") }
     }
@@ -84,7 +85,8 @@ fn keys(of: &[&Signer]) -> IssuerKeys {
 fn a_token_is_refused_with_what_is_wrong() {
     let signer = Signer::new("one");
     let good = signer.token("https://a", json!({}));
-    let (header, claims) = (json!({ "alg": "ES256" }), json!({ "iss": "https://a" }));
+    let header = json!({ "alg": "ES256" });
+    let claims = json!({ "iss": "https://a" });
     for (text, part) in [
         ("x".repeat(20_001), "20001 characters"),
         ("a.b".into(), "three parts"),
@@ -153,8 +155,10 @@ fn only_the_key_that_a_token_names_verifies_it() {
 
 #[test]
 fn an_issuer_is_asked_rarely_and_its_last_keys_outlive_a_failure() {
-    let (one, two) = (Signer::new("one"), Signer::new("two"));
-    let (known, unknown) = (parsed(&one.token("https://a", json!({}))), parsed(&two.token("https://a", json!({}))));
+    let one = Signer::new("one");
+    let two = Signer::new("two");
+    let known = parsed(&one.token("https://a", json!({})));
+    let unknown = parsed(&two.token("https://a", json!({})));
     let start = bulkhead_service::env::Clock::system().now();
     let mut issuer = Issuer { keys: None, tried: None, fetch: None, used: start };
     let said = |issuer: &Issuer, token, at| match issuer.step(token, at) {
@@ -217,8 +221,10 @@ impl Server {
     async fn start(signer: &Signer, mood: Mood) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
-        let (asked, keys) = (Arc::new(AtomicUsize::new(0)), json!({ "keys": [signer.public()] }).to_string());
-        let (count, own) = (Arc::clone(&asked), url.clone());
+        let asked = Arc::new(AtomicUsize::new(0));
+        let keys = json!({ "keys": [signer.public()] }).to_string();
+        let count = Arc::clone(&asked);
+        let own = url.clone();
         let discovery = move || async move {
             count.fetch_add(1, Ordering::Relaxed);
             let found =
@@ -250,7 +256,8 @@ impl Server {
 
 #[tokio::test]
 async fn keys_are_fetched_once_and_from_allowed_hosts_only() {
-    let (signer, other) = (Signer::new("one"), Signer::new("one"));
+    let signer = Signer::new("one");
+    let other = Signer::new("one");
     let server = Server::start(&signer, Mood::Well).await;
     let token = signer.token(&server.url, json!({}));
     let (first, second) = tokio::join!(server.verify(&token), server.verify(&token));
@@ -283,7 +290,8 @@ async fn an_issuer_that_answers_wrongly_is_refused_with_the_reason() {
 async fn an_issuer_that_does_not_answer_holds_nobody_for_long() {
     let signer = Signer::new("one");
     let server = Server::start(&signer, Mood::Silent).await;
-    let (token, clock) = (signer.token(&server.url, json!({})), server.verifier.env.clock.clone());
+    let token = signer.token(&server.url, json!({}));
+    let clock = server.verifier.env.clock.clone();
     let begun = clock.now();
     assert!(matches!(server.verify(&token).await, Err(TokenError::Unreachable(_))));
     assert_eq!(clock.now().duration_since(begun).as_secs(), ISSUER_FETCH_TIMEOUT.as_secs());

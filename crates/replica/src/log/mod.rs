@@ -116,7 +116,8 @@ impl LogStore {
     ///
     /// Syncs what it finds before it returns, because a follower acknowledges existing entries by answering a heartbeat, without writing anything more.
     pub async fn open(dir: &Path, file_bytes_max: usize, guard: PurgeGuard) -> io::Result<Self> {
-        let (dir, tasks) = (dir.to_owned(), Tasks::default());
+        let dir = dir.to_owned();
+        let tasks = Tasks::default();
         let log = tasks.blocking(move || open(&dir, file_bytes_max)).await.map_err(io::Error::other)??;
         let state = log.log_state();
         let tail = Tail::found(
@@ -127,8 +128,10 @@ impl LogStore {
         );
         let appended = AtomicU64::new(log.on_disk_size());
         let files = Arc::new(Files::new(log, guard));
-        let (tail, writer) = (Mutex::new(tail), Writer::start(Arc::clone(&files))?);
-        let (room, clock) = (Arc::new(Semaphore::new(LOG_QUEUE_BYTES_MAX)), Clock::system());
+        let tail = Mutex::new(tail);
+        let writer = Writer::start(Arc::clone(&files))?;
+        let room = Arc::new(Semaphore::new(LOG_QUEUE_BYTES_MAX));
+        let clock = Clock::system();
         let store = Self { inner: Arc::new(Inner { tail, writer, files, room, clock, tasks, appended }) };
         store.settle().await?;
         Ok(store)
@@ -216,7 +219,8 @@ fn open(dir: &Path, file_bytes_max: usize) -> io::Result<RaftLog<LogTypes>> {
 }
 
 fn read_files(log: &RaftLog<LogTypes>, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for item in log.read(indexes.start, indexes.end) {
         let (key, payload) = item?;
         bytes += payload.size();
@@ -331,7 +335,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let bytes = entries.iter().map(|entry| payload_bytes(&entry.payload)).sum();
         self.inner.appended.fetch_add(bytes as u64, Ordering::Relaxed);
-        let (clock, asked) = (self.inner.clock.clone(), self.inner.clock.now());
+        let clock = self.inner.clock.clone();
+        let asked = self.inner.clock.now();
         let tell = move |result| {
             let took = clock.now().saturating_duration_since(asked);
             metrics::histogram!("bulkhead_replica_log_sync_seconds").record(took.as_secs_f64());

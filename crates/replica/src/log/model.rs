@@ -257,7 +257,8 @@ async fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 world.may_hold = vec![found];
             }
         }
-        let (found, now) = (world.found().await, world.now());
+        let found = world.found().await;
+        let now = world.now();
         prop_assert_eq!(found, now);
     }
     Ok(())

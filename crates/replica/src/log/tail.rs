@@ -48,7 +48,8 @@ impl Tail {
     /// Records what is committed, unless the log ends before it: that is so after a checkpoint is installed, until the purge that follows.
     pub fn commit(&mut self, committed: Option<LogId>) {
         if committed > self.committed && committed <= self.last {
-            (self.committed, self.commits) = (committed, true);
+            self.committed = committed;
+            self.commits = true;
         }
     }
 
@@ -82,12 +83,14 @@ impl Tail {
 
     /// Entries from `start` to before `end`: about `bytes_max` at most, but at least one if there is any.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> Found {
-        let (start, end) = (start.max(position(self.purged.as_ref())), end.min(position(self.last.as_ref())));
+        let start = start.max(position(self.purged.as_ref()));
+        let end = end.min(position(self.last.as_ref()));
         let first = self.newest.front().map_or(end, |(_, entry)| entry.log_id.index());
         if start < end.min(first) {
             return Found::InFiles(start..end.min(first));
         }
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let skipped = usize::try_from(start - first.min(start)).unwrap_or(usize::MAX);
         for (_, entry) in self.newest.iter().skip(skipped) {
             if entry.log_id.index() >= end || bytes >= bytes_max {
@@ -115,7 +118,8 @@ mod tests {
     #[test]
     fn an_entry_is_in_memory_until_it_is_in_the_files() {
         const BYTES: usize = 1 << 20;
-        let (mut tail, most) = (Tail::default(), (LOG_CACHE_BYTES_MAX / BYTES) as u64);
+        let mut tail = Tail::default();
+        let most = (LOG_CACHE_BYTES_MAX / BYTES) as u64;
         for write in 1..=2 * most {
             tail.append(&entries(write - 1..write, BYTES), write, 0);
         }

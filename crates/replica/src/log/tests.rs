@@ -53,7 +53,9 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Fresh {
         .expect("a state");
         let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
         let log = open(dir.path()).await;
-        let (store, checkpoints, tasks) = (Arc::new(store), Arc::new(checkpoints), Tasks::default());
+        let store = Arc::new(store);
+        let checkpoints = Arc::new(checkpoints);
+        let tasks = Tasks::default();
         let state = StateMachine { store, machine, checkpoints, tasks };
         Ok((dir, log, state))
     }
@@ -204,7 +206,8 @@ async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
     };
     log.write(0, |_, _| Change::Nothing, Box::new(pause)).await.expect("queued");
     has_paused.await.expect("reported").expect("synced");
-    let (before, mut acknowledgements) = (syncs(&log), Vec::new());
+    let before = syncs(&log);
+    let mut acknowledgements = Vec::new();
     for index in 0..100 {
         let (signal, acknowledged) = TypeConfig::oneshot();
         log.append([entry(index, 10)], IOFlushed::signal(signal)).await.expect("queued");

@@ -52,10 +52,13 @@ pub(super) fn cut(config: &Arc<Config>) -> io::Result<bool> {
 
 /// The newest file and the length of its intact part, if no other file is damaged.
 fn first_damage(config: &Arc<Config>) -> io::Result<Option<(ChunkId, u64)>> {
-    let (mut damaged, mut last, mut sound) = (None, None, 0);
+    let mut damaged = None;
+    let mut last = None;
+    let mut sound = 0;
     Dump::<LogTypes>::new(Arc::clone(config))?.write_with(|chunk, _, record| {
         if last != Some(chunk) {
-            (last, sound) = (Some(chunk), 0);
+            last = Some(chunk);
+            sound = 0;
         }
         match record {
             // Counted from the beginning of the file.

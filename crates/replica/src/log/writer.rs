@@ -90,7 +90,9 @@ pub(super) struct Files {
 
 impl Files {
     pub fn new(log: RaftLog<LogTypes>, guard: PurgeGuard) -> Self {
-        let (bytes, written, syncs) = (AtomicU64::new(log.on_disk_size()), AtomicU64::new(0), AtomicU64::new(0));
+        let bytes = AtomicU64::new(log.on_disk_size());
+        let written = AtomicU64::new(0);
+        let syncs = AtomicU64::new(0);
         Self { log: RwLock::new(log), guard, written, bytes, syncs }
     }
 

@@ -92,7 +92,8 @@ impl MemoryLog {
         loop {
             self.inner.written.notified().await;
             let waiting = std::mem::take(&mut *self.inner.waiting.lock());
-            let (disk, records) = (self.inner.disk.clone(), self.inner.disk.unsynced_records());
+            let disk = self.inner.disk.clone();
+            let records = self.inner.disk.unsynced_records();
             let synced = tasks.blocking(move || disk.sync_log(records)).await.map_err(io::Error::other).flatten();
             self.inner.syncs.fetch_add(1, Ordering::Relaxed);
             for waiter in waiting {

@@ -39,11 +39,14 @@ struct Fresh;
 
 impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for Fresh {
     async fn build(&self) -> Result<(TempDir, MemoryLog, StateMachine), StorageError<TypeConfig>> {
-        let (dir, disk, env) = (TempDir::new().expect("a directory"), MemoryDisk::default(), Env::for_tests(1));
+        let dir = TempDir::new().expect("a directory");
+        let disk = MemoryDisk::default();
+        let env = Env::for_tests(1);
         let store = state(&dir, &disk);
         let checkpoints = Arc::new(Checkpoints::open(dir.path()).expect("checkpoints"));
         let log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
-        let (machine, tasks) = (Arc::new(Nowhere), env.tasks);
+        let machine = Arc::new(Nowhere);
+        let tasks = env.tasks;
         Ok((dir, log, StateMachine { store: Arc::new(store), machine, checkpoints, tasks }))
     }
 }
@@ -72,7 +75,8 @@ fn write(store: &Store, index: u64) {
 #[test]
 fn a_crash_keeps_what_was_synced_and_a_beginning_of_the_rest() {
     for seed in 0..50 {
-        let (dir, disk) = (TempDir::new().expect("a directory"), MemoryDisk::default());
+        let dir = TempDir::new().expect("a directory");
+        let disk = MemoryDisk::default();
         let store = state(&dir, &disk);
         (0..10).for_each(|index| write(&store, index));
         store.harden(&id(9)).expect("applied");
@@ -92,7 +96,8 @@ fn a_crash_keeps_what_was_synced_and_a_beginning_of_the_rest() {
 #[tokio::test]
 async fn an_acknowledged_append_survives_a_crash() {
     for seed in 0..50 {
-        let (disk, env) = (MemoryDisk::default(), Env::for_tests(seed));
+        let disk = MemoryDisk::default();
+        let env = Env::for_tests(seed);
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let entry = |index| Entry::new(id(index), EntryPayload::Normal(Command(vec![7; 9].into())));
         log.blocking_append((0..5).map(entry)).await.expect("appended");
@@ -108,7 +113,8 @@ async fn an_acknowledged_append_survives_a_crash() {
 #[tokio::test]
 async fn a_sync_that_fails_is_told_and_what_it_lost_stays_lost() {
     for seed in 0..20 {
-        let (disk, env) = (MemoryDisk::default(), Env::for_tests(seed));
+        let disk = MemoryDisk::default();
+        let env = Env::for_tests(seed);
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let entry = |index| Entry::new(id(index), EntryPayload::Normal(Command(vec![7; 9].into())));
         log.blocking_append((0..2).map(entry)).await.expect("appended");
@@ -124,7 +130,8 @@ async fn a_sync_that_fails_is_told_and_what_it_lost_stays_lost() {
 #[tokio::test]
 async fn an_append_behind_what_a_failed_sync_left_in_the_page_cache_survives_a_crash() {
     for seed in 0..20 {
-        let (disk, env) = (MemoryDisk::default(), Env::for_tests(seed));
+        let disk = MemoryDisk::default();
+        let env = Env::for_tests(seed);
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let entry = |index| Entry::new(id(index), EntryPayload::Normal(Command(vec![7; 9].into())));
         disk.fail_sync(Rng::from_seed(seed));

@@ -42,7 +42,9 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
-        let (peers, tasks, transfers) = (self.peers.clone(), self.tasks.clone(), Arc::clone(&self.transfers));
+        let peers = self.peers.clone();
+        let tasks = self.tasks.clone();
+        let transfers = Arc::clone(&self.transfers);
         Link { node: self.node, target, peer: peer.clone(), peers, tasks, transfers }
     }
 }

@@ -288,7 +288,8 @@ async fn checkpoint(State(node): Node, request: Request) -> Result<Bytes, Refuse
 
 async fn checkpoint_call(node: Arc<Served>, vote: Vote, call: Call) -> io::Result<Reply> {
     let mut partial = Arc::clone(&node.checkpoints.partial).lock_owned().await;
-    let (tasks, current) = (node.leading.env.tasks.clone(), node.checkpoints.current());
+    let tasks = node.leading.env.tasks.clone();
+    let current = node.checkpoints.current();
     let (step, mut partial) =
         snapshot::on_disk(&tasks, move || Ok((partial.handle(vote, call, current)?, partial))).await?;
     let saved = match step {

@@ -121,7 +121,8 @@ pub(super) fn checksum() -> Digest {
 
 /// Reads a file and returns its checksum.
 pub(crate) fn checksum_of(path: &Path) -> io::Result<u64> {
-    let (mut file, mut sum) = (BufReader::with_capacity(CHECKPOINT_PIECE_BYTES, File::open(path)?), checksum());
+    let mut file = BufReader::with_capacity(CHECKPOINT_PIECE_BYTES, File::open(path)?);
+    let mut sum = checksum();
     while !file.fill_buf()?.is_empty() {
         sum.update(file.buffer());
         file.consume(file.buffer().len());

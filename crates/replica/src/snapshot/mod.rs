@@ -93,7 +93,8 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     /// Finds the newest checkpoint below `root` and deletes everything older or half made.
     pub fn open(root: &Path) -> Result<Self, StoreError> {
-        let (dir, incoming) = (root.join("checkpoints"), root.join("incoming"));
+        let dir = root.join("checkpoints");
+        let incoming = root.join("incoming");
         fs::create_dir_all(&dir).map_err(|error| failed("make", &dir, &error))?;
         let partial = Partial::open(&incoming).map_err(|error| failed("prepare", &incoming, &error))?;
         let mut current: Option<(u64, Saved)> = None;
@@ -180,7 +181,8 @@ impl Checkpoints {
     pub fn take(&self, database: &Database, families: &[Family]) -> Result<Arc<Saved>, StoreError> {
         let _one_at_a_time = self.taking.lock();
         let name = format!("c-{:010}", self.next.fetch_add(1, Ordering::Relaxed));
-        let (dir, tmp) = (self.dir.join(&name), self.dir.join(format!("{name}.tmp")));
+        let dir = self.dir.join(&name);
+        let tmp = self.dir.join(format!("{name}.tmp"));
         fs::create_dir_all(&tmp).map_err(|error| failed("make", &tmp, &error))?;
         // Deleted again when a step below fails.
         let unfinished = DeleteOnDrop::new(tmp.clone());

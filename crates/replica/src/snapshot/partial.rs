@@ -146,7 +146,8 @@ impl Partial {
     }
 
     fn check_room(&self, bytes: u64) -> io::Result<()> {
-        let (free, needed) = (files::free_bytes(&self.incoming)?, bytes.saturating_add(CHECKPOINT_FREE_BYTES_MIN));
+        let free = files::free_bytes(&self.incoming)?;
+        let needed = bytes.saturating_add(CHECKPOINT_FREE_BYTES_MIN);
         if free >= needed {
             return Ok(());
         }

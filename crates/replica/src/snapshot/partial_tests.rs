@@ -95,7 +95,8 @@ fn files_of_the_same_name_and_different_content_are_never_mixed() {
 #[test]
 fn a_checkpoint_that_does_not_fit_or_has_invalid_names_is_refused() {
     let dir = TempDir::new().expect("a directory");
-    let (to, sender) = (&mut Partial::open(dir.path()).expect("empty"), Sender { term: 1, content: "aaaa" });
+    let to = &mut Partial::open(dir.path()).expect("empty");
+    let sender = Sender { term: 1, content: "aaaa" };
     assert_eq!(sender.announce(to, FILE, u64::MAX).expect_err("too large").kind(), io::ErrorKind::StorageFull);
     assert!(sender.announce(to, "../CURRENT", 4).is_err());
     assert_eq!(sender.append(to, 0, 4), Reply::NotBegun);

@@ -43,7 +43,8 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     to.require_space(head.files.iter().map(|(_, length)| *length).fold(0, u64::saturating_add))?;
 
     let name = format!("i-{:010}", to.next.fetch_add(1, Ordering::Relaxed));
-    let (dir, tmp) = (to.incoming.join(&name), to.incoming.join(format!("{name}.tmp")));
+    let dir = to.incoming.join(&name);
+    let tmp = to.incoming.join(format!("{name}.tmp"));
     let unfinished = DeleteOnDrop::new(tmp.clone());
     unfinished.doom();
     let files = tmp.join(DATABASE);
@@ -51,7 +52,8 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     for (file, length) in &head.files {
         receive_file(&mut from, tasks, &tmp.join(DATABASE).join(file), *length).await?;
     }
-    let (applied, whole) = (head.applied.clone(), dir.clone());
+    let applied = head.applied.clone();
+    let whole = dir.clone();
     let keep = move || {
         seal(&tmp, &applied)?;
         FailPoint::CheckpointReceived.pass();

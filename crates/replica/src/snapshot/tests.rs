@@ -86,7 +86,8 @@ fn the_newest_whole_checkpoint_is_found_again_and_the_rest_is_deleted() {
 
 #[tokio::test]
 async fn a_checkpoint_arrives_whole_and_can_be_installed() {
-    let (from, to) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
+    let from = TempDir::new().expect("a directory");
+    let to = TempDir::new().expect("a directory");
     let store = state(&from, 5);
     let saved = Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
     let sent = bytes(&saved).await;
@@ -106,7 +107,8 @@ async fn a_checkpoint_arrives_whole_and_can_be_installed() {
 
 #[tokio::test]
 async fn a_damaged_or_short_checkpoint_is_refused_and_leaves_nothing() {
-    let (from, to) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
+    let from = TempDir::new().expect("a directory");
+    let to = TempDir::new().expect("a directory");
     let store = state(&from, 5);
     let saved = Checkpoints::open(from.path()).expect("checkpoints").take(&store.database(), &FAMILIES).expect("taken");
     let sent = bytes(&saved).await;
@@ -126,7 +128,8 @@ struct Silent(usize);
 
 impl Transport for Silent {
     fn carry(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
-        let (pieces, mut body) = (self.0, request.into_body());
+        let pieces = self.0;
+        let mut body = request.into_body();
         async move {
             for _ in 0..pieces {
                 if body.frame().await.is_none() {
@@ -152,7 +155,8 @@ async fn a_receiver_that_falls_silent_is_given_up_long_before_a_transfer_may_tak
         let mut factory = Factory { node: 1, peers, tasks: env.tasks.clone(), transfers };
         let mut link = factory.new_client(2, &Peer::default()).await;
         let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: Arc::clone(&saved) };
-        let (begun, option) = (env.clock.now(), RPCOption::new(CHECKPOINT_TRANSFER_MAX));
+        let begun = env.clock.now();
+        let option = RPCOption::new(CHECKPOINT_TRANSFER_MAX);
         let sent = link.full_snapshot(Vote::new_committed(1, 1), snapshot, std::future::pending(), option).await;
         assert!(matches!(sent, Err(StreamingError::Timeout(_))), "{sent:?}");
         let took = begun.elapsed();

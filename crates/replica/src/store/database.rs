@@ -71,7 +71,8 @@ impl Rocks {
     /// Reads the applied state of a checkpoint. It shares its files with this database, so damage is recorded here.
     pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
         let failed = |error| self.damage.observe(error);
-        let (cache, resources) = (Cache::new_lru_cache(0), Resources::default());
+        let cache = Cache::new_lru_cache(0);
+        let resources = Resources::default();
         let mut options = options::of_database(resources);
         options.create_missing_column_families(false);
         let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors(families, &cache, resources), false)

@@ -31,7 +31,8 @@ impl Collector {
     pub fn look(&self, db: &DB) -> Result<(), StoreError> {
         let family = handle(db, self.family)?;
         let bytes = |name| Ok::<_, StoreError>(db.property_int_value_cf(family, name).map_err(failed)?.unwrap_or(0));
-        let (garbage, all) = (bytes("rocksdb.live-blob-file-garbage-size")?, bytes("rocksdb.live-blob-file-size")?);
+        let garbage = bytes("rocksdb.live-blob-file-garbage-size")?;
+        let all = bytes("rocksdb.live-blob-file-size")?;
         let was_on = self.is_on.load(Ordering::Relaxed);
         let is_on = collects(was_on, garbage, all);
         if is_on != was_on {

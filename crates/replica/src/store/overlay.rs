@@ -69,7 +69,8 @@ impl<'a> Overlay<'a> {
     }
 
     fn merged<'c>(&'c self, family: Family, base: Box<dyn Cursor + 'c>) -> Box<dyn Cursor + 'c> {
-        let (changes, deleted) = (self.changes(family), &self.deleted[..]);
+        let changes = self.changes(family);
+        let deleted = &self.deleted[..];
         Box::new(Merged { base, family, deleted, changes, ahead: None, on: On::Nothing })
     }
 
@@ -278,7 +279,8 @@ mod tests {
         fn writing_each_key_once_gives_the_state_of_writing_every_change(written in mutations(), pending in mutations()) {
             let mut base = MemoryStore::default();
             base.write(written);
-            let (mut expected, mut found) = (base.clone(), base.clone());
+            let mut expected = base.clone();
+            let mut found = base.clone();
             expected.write(pending.clone());
             let mut overlay = Overlay::new(&base);
             overlay.add(pending);

@@ -97,7 +97,8 @@ fn the_space_of_replaced_large_values_is_freed_though_others_were_written_beside
     let store = open(&dir);
     let database = store.database();
     let Database::Rocks(rocks) = &*database else { panic!("the state is on RocksDB") };
-    let (rounds, replaced) = (48_u64, 20_u64);
+    let rounds = 48_u64;
+    let replaced = 20_u64;
     for round in 0..rounds {
         let mut batch = database.batch();
         // One key of its own, which stays, and those of every round.
@@ -111,7 +112,8 @@ fn the_space_of_replaced_large_values_is_freed_though_others_were_written_beside
     let family = rocks.db().cf_handle(LARGE.name).expect("a family");
     let used = rocks.db().property_int_value_cf(family, "rocksdb.live-blob-file-size").expect("a property");
     // Each round left a file with one value that stays, so without collecting none would go.
-    let (used, written) = (used.expect("a number"), rounds * (replaced + 1) * (4 << 10));
+    let used = used.expect("a number");
+    let written = rounds * (replaced + 1) * (4 << 10);
     assert!(used < written / 2, "{used} bytes are left of {written}");
 }
 
@@ -194,7 +196,8 @@ fn a_view_of_a_replaced_state_stays_readable_and_its_files_go_with_it() {
     apply(&store, 3, &[3; 5000]);
     let copy = checkpoint(&store, &dir);
     apply(&store, 4, b"later");
-    let (old, view) = (dir.path().join("state/g-0000000001"), store.view());
+    let old = dir.path().join("state/g-0000000001");
+    let view = store.view();
     store.replace(&copy, Some(&id(3))).expect("replaced");
     assert_eq!(*store.watch_applied().borrow(), 4);
     assert_eq!(value(&store.view(), LARGE), Some(vec![3; 5000]));
@@ -337,7 +340,8 @@ fn observers_learn_that_a_checkpoint_was_installed() {
         }
     }
 
-    let (dir, replaced) = (TempDir::new().expect("a directory"), Arc::new(Replaced(false.into())));
+    let dir = TempDir::new().expect("a directory");
+    let replaced = Arc::new(Replaced(false.into()));
     let store = open(&dir);
     apply(&store, 3, b"three");
     store.observers.write().push(Arc::<Replaced>::clone(&replaced));

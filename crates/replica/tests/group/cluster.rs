@@ -59,7 +59,9 @@ impl Machine for Keys {
         assert!(self.format_of(command) <= self.newest, "a command in an unknown format reached apply");
         let text = String::from_utf8_lossy(command);
         let mut words = text.splitn(3, ' ');
-        let (verb, key, value) = (words.next(), words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let verb = words.next();
+        let key = words.next().unwrap_or_default();
+        let value = words.next().unwrap_or_default();
         let old = view.get(KEYS, key.as_bytes())?.unwrap_or_default();
         let (value, outcome) = match verb {
             Some("a") => ([&old, value.as_bytes()].concat(), Bytes::from(old.len().to_string())),

@@ -11,7 +11,8 @@ const MUCH: Duration = Duration::from_millis(1_500);
 async fn a_follower_that_hangs_costs_no_request_its_patience() {
     let mut cluster = Cluster::formed(u64::MAX).await;
     let leader = cluster.leader().await;
-    let (hung, other) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
+    let hung = NodeId(leader.0 % 3 + 1);
+    let other = NodeId((leader.0 + 1) % 3 + 1);
     let (down, silent) = cluster.hang(hung).await;
     for round in 0..50_u64 {
         let node = cluster.node(if round % 2 == 0 { leader.0 } else { other.0 });
@@ -33,7 +34,8 @@ async fn a_leader_that_hangs_costs_readers_an_election_and_no_more() {
     cluster.node(1).replica.propose(put("k", "v"), deadline()).await.expect("proposed");
     let leader = cluster.leader().await;
     let (_down, _silent) = cluster.hang(leader).await;
-    let (begun, survivor) = (now(), cluster.node(leader.0 % 3 + 1));
+    let begun = now();
+    let survivor = cluster.node(leader.0 % 3 + 1);
     let view = survivor.replica.view(deadline()).await.expect("two nodes are up");
     assert_eq!(value(&view, "k"), Some("v".into()));
     assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
@@ -52,9 +54,11 @@ async fn a_leader_that_nobody_follows_does_not_hold_the_lead() {
     let leader = cluster.leader().await;
     let holds = |cluster: &Cluster, node: NodeId| cluster.node(node.0).replica.holds_lead();
     cluster.until("the leader is followed", |cluster| holds(cluster, leader)).await;
-    let (one, other) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
+    let one = NodeId(leader.0 % 3 + 1);
+    let other = NodeId((leader.0 + 1) % 3 + 1);
     assert!(!holds(&cluster, one) && !holds(&cluster, other));
-    let (_first, _second) = (cluster.hang(one).await, cluster.hang(other).await);
+    let _first = cluster.hang(one).await;
+    let _second = cluster.hang(other).await;
     cluster.until("the leader no longer holds the lead", |cluster| !holds(cluster, leader)).await;
     cluster.stop().await;
 }

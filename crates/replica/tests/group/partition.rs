@@ -108,9 +108,11 @@ impl Group {
     /// Starts a fresh node with the next id.
     pub async fn add(&mut self, az: &str, machine: Arc<dyn Machine>) {
         let Self { network, nodes, members, dirs } = self;
-        let (id, az) = (nodes.len() as u16 + 1, az.parse().expect("an AZ"));
+        let id = nodes.len() as u16 + 1;
+        let az = az.parse().expect("an AZ");
         let member = Member { node: NodeId(id.into()), az, peer: SocketAddr::from(([127, 0, 0, 1], id)) };
-        let (dir, rng) = (TempDir::new().expect("a directory"), Rng::from_seed(id.into()));
+        let dir = TempDir::new().expect("a directory");
+        let rng = Rng::from_seed(id.into());
         let pace = SimulatedDelay::new(rng.clone(), Duration::from_millis(1));
         let env = Env::simulated(Clock::system(), rng, pace);
         let client = Client::over(Arc::new(Uplink { from: id, network: Arc::clone(network) }), None);
@@ -183,7 +185,8 @@ async fn a_leader_that_reaches_one_voter_of_four_does_not_keep_the_others_from_e
 async fn a_leader_that_was_replaced_unnoticed_shows_nothing_old() {
     let group = Group::formed(3).await;
     let old = group.leader(&[0, 1, 2]).await;
-    let (one, other) = ((old + 1) % 3, (old + 2) % 3);
+    let one = (old + 1) % 3;
+    let other = (old + 2) % 3;
     let deadline = Clock::system().now() + TIMEOUT;
     group.nodes[old].propose(put("k", "old"), deadline).await.expect("all follow");
 
@@ -236,7 +239,8 @@ async fn a_write_that_was_sent_to_a_leader_that_hangs_ends_with_the_election() {
     let (group, [old, one, other]) = Group::settled().await;
     group.cut(between(old, one).into_iter().chain(between(old, other)));
     // No time passes before the write is sent, so it goes to the hung leader.
-    let (begun, survivor) = (now(), &group.nodes[one]);
+    let begun = now();
+    let survivor = &group.nodes[one];
     let elected = async {
         group.leader(&[one, other]).await;
         now()

@@ -11,7 +11,8 @@ fn others(of: NodeId) -> [NodeId; 2] {
 
 /// Proposes and reads on the last member, at once and again after it has noticed that the quorum is lost.
 async fn is_told_soon(cluster: &Cluster, last: NodeId) {
-    let (replica, begun) = (&cluster.node(last.0).replica, now());
+    let replica = &cluster.node(last.0).replica;
+    let begun = now();
     let (written, read) = tokio::join!(replica.propose(put("k", "lost"), deadline()), replica.view(deadline()));
     assert!(matches!(written, Err(ProposeError::Unknown(_) | ProposeError::NotExecuted(_))), "{written:?}");
     assert!(read.is_err(), "a read without a majority may be stale");

@@ -71,7 +71,8 @@ async fn all_voters_are_replaced_one_by_one_under_load_and_nothing_is_lost() {
     let mut cluster = Cluster::formed(1 << 20).await;
     let stop = AtomicBool::new(false);
     // The writer is a node that stays in the group. `acknowledged` gets each value whose append was acknowledged.
-    let (mut acknowledged, mut replaced) = (Vec::new(), 0);
+    let mut acknowledged = Vec::new();
+    let mut replaced = 0;
     let filler = "x".repeat(2 << 10);
     for old in 1..=3_u64 {
         let new = old + 3;
@@ -120,7 +121,8 @@ async fn a_wiped_node_is_no_voter_and_says_that_it_must_be_replaced() {
     let mut cluster = Cluster::formed(u64::MAX).await;
     cluster.node(1).replica.propose(put("k", "v"), deadline()).await.expect("proposed");
     let leader = cluster.leader().await;
-    let (wiped, healthy) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
+    let wiped = NodeId(leader.0 % 3 + 1);
+    let healthy = NodeId((leader.0 + 1) % 3 + 1);
     let down = cluster.kill(wiped).await.wiped();
     cluster.start(down).await;
     cluster.until("it knows", |cluster| cluster.node(wiped.0).replica.status().wiped).await;

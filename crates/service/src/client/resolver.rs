@@ -26,7 +26,8 @@ impl tower::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let (is_checked, resolving) = (*self == Self::Checked, GaiResolver::new().call(name.clone()));
+        let is_checked = *self == Self::Checked;
+        let resolving = GaiResolver::new().call(name.clone());
         Box::pin(async move {
             let addresses: Vec<_> = resolving.await?.collect();
             if is_checked && !addresses.iter().all(|address| is_allowed(name.as_str(), address.ip())) {

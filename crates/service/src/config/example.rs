@@ -15,10 +15,13 @@ struct Key<'a> {
 /// An example with every key of `T`. Behind a `#` are those that may be left out. Of further samples it has only the tables that the first one lacks.
 pub fn example<T: Documented>() -> String {
     let schema = schemars::schema_for!(T).to_value();
-    let (mut text, mut headings) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut headings = Vec::new();
     for (index, sample) in T::SAMPLES.iter().enumerate() {
         // The keys before the first heading have none.
-        let (mut heading, mut is_new, mut is_optional) = (Vec::new(), index == 0, false);
+        let mut heading = Vec::new();
+        let mut is_new = index == 0;
+        let mut is_optional = false;
         for line in sample.lines().filter(|line| !line.is_empty()) {
             let title = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
             if let Some(title) = title {

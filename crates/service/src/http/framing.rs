@@ -98,12 +98,15 @@ impl Framing {
         };
         self.line.extend(&bytes[..end]);
         self.end_of_line();
-        (self.line.length, self.line.is_cut, self.line.last) = (0, false, 0);
+        self.line.length = 0;
+        self.line.is_cut = false;
+        self.line.last = 0;
         &bytes[end + 1..]
     }
 
     fn end_of_line(&mut self) {
-        let (line, is_cut) = (self.line.text(), self.line.is_cut);
+        let line = self.line.text();
+        let is_cut = self.line.is_cut;
         match self.place {
             Place::Head if line.is_empty() && self.head.begun => self.end_of_head(),
             // Empty lines before a request are allowed and mean nothing.
@@ -147,7 +150,8 @@ impl Head {
             return false;
         }
         let Some(colon) = line.iter().position(|&byte| byte == b':') else { return true };
-        let (name, value) = (line[..colon].trim_ascii(), line[colon + 1..].trim_ascii());
+        let name = line[..colon].trim_ascii();
+        let value = line[colon + 1..].trim_ascii();
         if name.eq_ignore_ascii_case(b"transfer-encoding") {
             self.encodings += 1;
             return !is_cut && value.eq_ignore_ascii_case(b"chunked");

@@ -83,7 +83,8 @@ impl Seen {
         let is_in_head = self.framing.is_in_head();
         self.has_begun |= is_in_head && bytes.iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
         if self.has_begun && !is_in_head {
-            (self.has_begun, self.heads) = (false, self.heads + 1);
+            self.has_begun = false;
+            self.heads = self.heads + 1;
         }
     }
 

@@ -66,7 +66,8 @@ pub(super) async fn serve<IO>(
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (name, peer) = (options.name, client.peer.0);
+    let name = options.name;
+    let peer = client.peer.0;
     let handshake = Builder::new()
         // The window of the connection limits all its requests together.
         .initial_window_size(limits::HTTP2_WIDE_WINDOW_BYTES / 2)

@@ -225,7 +225,9 @@ fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandle
 
 fn acceptor(env: Env, options: Options, handler: ErasedHandler) -> simulated::Acceptor {
     Arc::new(move |line, peer| {
-        let (env, options, handler) = (env.clone(), options.clone(), handler.clone());
+        let env = env.clone();
+        let options = options.clone();
+        let handler = handler.clone();
         let client = connection::Client { peer: Peer(peer), tls: None };
         Box::pin(
             async move { connection::serve(line, client, handler, &options, &env.clock, &env.tasks.stopping()).await },
@@ -278,9 +280,13 @@ impl Accepting {
         let open = metrics::gauge!("bulkhead_http_connections", "server" => self.options.name);
         let refused = metrics::counter!("bulkhead_http_connections_refused_total", "server" => self.options.name);
         while let Some((mut stream, peer, slot)) = self.next(&listener).await {
-            let (options, stop, handler, open) =
-                (Arc::clone(&self.options), self.stop.clone(), handler.clone(), open.clone());
-            let (clock, sources, refused) = (self.env.clock.clone(), self.sources.clone(), refused.clone());
+            let options = Arc::clone(&self.options);
+            let stop = self.stop.clone();
+            let handler = handler.clone();
+            let open = open.clone();
+            let clock = self.env.clock.clone();
+            let sources = self.sources.clone();
+            let refused = refused.clone();
             let connection = async move {
                 let counted = Counted::new(open);
                 let Some(client) = connection::client(&mut stream, Peer(peer), &options, &stop).await else { return };

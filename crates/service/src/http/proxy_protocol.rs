@@ -46,7 +46,9 @@ pub(super) async fn read(io: &mut (impl AsyncRead + Unpin)) -> Result<Named, Hea
     let mut start = [0; SIGNATURE.len()];
     io.read_exact(&mut start).await?;
     if start == SIGNATURE {
-        let (command, family, length) = (io.read_u8().await?, io.read_u8().await?, usize::from(io.read_u16().await?));
+        let command = io.read_u8().await?;
+        let family = io.read_u8().await?;
+        let length = usize::from(io.read_u16().await?);
         if length > PROXY_HEADER_BYTES_MAX {
             return Err(HeaderError::TooLong(length));
         }

@@ -88,7 +88,8 @@ async fn a_process_holds_its_last_good_settings_on_disk_and_starts_with_them() {
 
 #[tokio::test]
 async fn settings_that_are_added_under_the_same_version_arrive() {
-    let (env, live) = (Env::for_tests(1), Live::default());
+    let env = Env::for_tests(1);
+    let live = Live::default();
     live.take(Settings { version: 7, ..Settings::default() }).expect("valid");
     let handler = async |uri: Uri| {
         Json(SettingsFor {
@@ -123,7 +124,8 @@ fn what_was_saved_is_whole_or_the_one_before_it_and_its_format_is_frozen() {
 
 #[tokio::test]
 async fn a_long_poll_is_sent_only_on_request_and_not_repeated_after_a_refusal() {
-    let (env, live) = (Env::for_tests(1), Live::default());
+    let env = Env::for_tests(1);
+    let live = Live::default();
     let handler = async |uri: Uri| match uri.query() {
         Some("known=0&wait=true") => Err(http::StatusCode::BAD_REQUEST),
         Some(_) | None => Ok(Json(SettingsFor { long_poll: true, ..SettingsFor::default() })),

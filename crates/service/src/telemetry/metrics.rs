@@ -133,7 +133,8 @@ pub(super) fn install(env: &Env, identity: &Identity) -> Result<Metrics, Telemet
         [("service", identity.service.to_owned())].into_iter().chain(identity.labels.clone()).collect();
     let twice = |error: metrics_exporter_prometheus::BuildError| TelemetryError::Twice(error.to_string());
     let handle = labelled(&labels).set_buckets(&SECONDS).map_err(twice)?.install_recorder().map_err(twice)?;
-    let (upkept, stopping) = (handle.clone(), env.tasks.stopping());
+    let upkept = handle.clone();
+    let stopping = env.tasks.stopping();
     // Without this, observations pile up in memory until the next scrape.
     env.tasks.spawn("metrics upkeep", async move {
         let mut ticks = tokio::time::interval(limits::METRICS_UPKEEP);

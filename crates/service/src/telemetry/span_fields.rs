@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_log_line_has_the_fields_of_its_span_whatever_they_hold() {
-        let (lines, told) = (Lines::default(), Lines::default());
+        let lines = Lines::default();
+        let told = Lines::default();
         let copy = told.clone();
         let own = tracing_subscriber::fmt::layer().json().fmt_fields(SpanFields).with_writer(move || copy.clone());
         let copy = lines.clone();

@@ -47,7 +47,8 @@ impl Files {
     ) -> Result<CertifiedKey, TlsError> {
         let chain = parse_chain(&self.certificate, &config.certificate, CERTIFICATE)?;
         let key = parse_key(&self.key, &config.key)?;
-        let (certificate, key_file) = (config.certificate.clone(), config.key.clone());
+        let certificate = config.certificate.clone();
+        let key_file = config.key.clone();
         let mismatch = |why| TlsError::Mismatch { certificate, key: key_file, why };
         let identity = CertifiedKey::from_der(chain, key, &provider()).map_err(mismatch)?;
         check(config, &identity.cert, &Arc::new(self.roots(config)?), listeners, clock)?;
@@ -132,7 +133,8 @@ fn check(
             TlsError::Expired(refusal::expired(&what, refusal::time(not_after)))
         }
         why => {
-            let (certificate, ca) = (config.certificate.clone(), config.ca.clone());
+            let certificate = config.certificate.clone();
+            let ca = config.ca.clone();
             TlsError::Refused { certificate, ca, role, why: why.to_string() }
         }
     };

@@ -108,7 +108,8 @@ impl Mutual {
     /// Names the file and what is wrong with it.
     pub fn open(config: &TlsConfig, listeners: &[SocketAddr], clock: &Clock) -> Result<Self, TlsError> {
         let files = Files::read(config)?;
-        let (key, roots) = (files.identity(config, listeners, clock)?, Arc::new(files.roots(config)?));
+        let key = files.identity(config, listeners, clock)?;
+        let roots = Arc::new(files.roots(config)?);
         let ca = files.authority(config);
         let current = Arc::new(Current::new(key, files));
         let verifier = identity::client_verifier(&config.ca, &roots)?;
@@ -120,7 +121,9 @@ impl Mutual {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_cert_resolver(current.clone());
-        let (config, listeners, clock) = (config.clone(), listeners.into(), clock.clone());
+        let config = config.clone();
+        let listeners = listeners.into();
+        let clock = clock.clone();
         Ok(Self { config, listeners, clock, current, ca, server: Arc::new(server), client })
     }
 
@@ -217,7 +220,8 @@ impl Wire {
 /// # Errors
 /// When the machine has no CAs.
 pub fn with_system_roots() -> Result<ClientConfig, TlsError> {
-    let (mut roots, found) = (RootCertStore::empty(), rustls_native_certs::load_native_certs());
+    let mut roots = RootCertStore::empty();
+    let found = rustls_native_certs::load_native_certs();
     if roots.add_parsable_certificates(found.certs).0 == 0 {
         let why = found.errors.first().map(ToString::to_string);
         return Err(TlsError::NoRoots(why.unwrap_or_else(|| "install the package ca-certificates".into())));

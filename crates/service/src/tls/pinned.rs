@@ -94,13 +94,15 @@ mod tests {
 
     #[test]
     fn a_server_must_be_signed_by_the_ca_and_not_merely_show_it() {
-        let (own, other) = (ca(), ca());
+        let own = ca();
+        let other = ca();
         let algorithms = provider().signature_verification_algorithms;
         let pinned = Pinned { fingerprint: fingerprint(&own.pem()).expect("PEM"), algorithms };
         let accepts = |signer: &CertifiedIssuer<'_, KeyPair>, shown: &CertifiedIssuer<'_, KeyPair>, called: &str| {
             let params = CertificateParams::new(["10.0.0.1".to_owned()]).expect("an address");
             let leaf = params.signed_by(&KeyPair::generate().expect("randomness"), signer).expect("signed");
-            let (name, now) = (ServerName::try_from(called).expect("an address"), UnixTime::now());
+            let name = ServerName::try_from(called).expect("an address");
+            let now = UnixTime::now();
             pinned.verify_server_cert(leaf.der(), &[shown.der().clone()], &name, &[], now).is_ok()
         };
         assert!(accepts(&own, &own, "10.0.0.1"));

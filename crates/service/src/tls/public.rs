@@ -133,7 +133,8 @@ fn contents(files: &[TlsFiles]) -> Result<Contents, TlsError> {
 
 fn keys(files: &[TlsFiles], contents: &Contents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
     let key = |(files, (certificate, key)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
-        let (chain, secret) = (parse_chain(certificate, &files.certificate, CERTIFICATE)?, parse_key(key, &files.key)?);
+        let chain = parse_chain(certificate, &files.certificate, CERTIFICATE)?;
+        let secret = parse_key(key, &files.key)?;
         let TlsFiles { certificate, key } = files.clone();
         let identity = CertifiedKey::from_der(chain, secret, &provider());
         identity.map(Arc::new).map_err(|why| TlsError::Mismatch { certificate, key, why })

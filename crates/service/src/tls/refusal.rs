@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn the_same_warning_is_logged_once_an_hour_and_strangers_cannot_fill_the_log() {
-        let (mut warned, now) = (BTreeMap::new(), Clock::system().now());
+        let mut warned = BTreeMap::new();
+        let now = Clock::system().now();
         assert!(is_new(&mut warned, "a", now) && is_new(&mut warned, "b", now) && !is_new(&mut warned, "a", now));
         let later = now + REFUSAL_WARNING_INTERVAL;
         assert!(is_new(&mut warned, "a", later));

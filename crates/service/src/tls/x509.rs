@@ -139,7 +139,8 @@ mod tests {
     fn a_reissued_certificate_differs_in_its_dates_and_serial_number_alone() {
         let key = KeyPair::generate().expect("randomness");
         let mut params = CertificateParams::new(vec!["10.1.1.1".to_owned()]).expect("a name");
-        (params.not_before, params.not_after) = (date_time_ymd(2025, 12, 1), date_time_ymd(2026, 3, 1));
+        params.not_before = date_time_ymd(2025, 12, 1);
+        params.not_after = date_time_ymd(2026, 3, 1);
         let first = params.self_signed(&key).expect("a certificate");
         let parsed = Certificate::parse(first.der()).expect("a certificate");
         assert_eq!(parsed.expires_at, MARCH);

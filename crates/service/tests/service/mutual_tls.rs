@@ -57,7 +57,8 @@ impl Authority {
     /// A certificate and key for this machine that expired at the start of a year.
     fn expired(&self, name: &str, year: i32) -> TlsConfig {
         let mut params = CertificateParams::new(vec![HERE.to_owned()]).expect("parameters");
-        (params.not_before, params.not_after) = (date_time_ymd(2010, 1, 1), date_time_ymd(year, 1, 1));
+        params.not_before = date_time_ymd(2010, 1, 1);
+        params.not_after = date_time_ymd(year, 1, 1);
         self.sign(name, params)
     }
 
@@ -69,7 +70,8 @@ impl Authority {
     fn sign(&self, name: &str, params: CertificateParams) -> TlsConfig {
         let key = KeyPair::generate().expect("a key");
         let leaf = params.signed_by(&key, &self.ca).expect("a certificate");
-        let (certificate, key_file) = (self.file(&format!("{name}.crt.pem")), self.file(&format!("{name}.key.pem")));
+        let certificate = self.file(&format!("{name}.crt.pem"));
+        let key_file = self.file(&format!("{name}.key.pem"));
         fs::write(&certificate, leaf.pem()).expect("writable");
         fs::write(&key_file, key.serialize_pem()).expect("writable");
         TlsConfig { certificate, key: key_file, ca: self.file("ca.pem") }
@@ -99,7 +101,8 @@ async fn ask(client: Client, server: &Running) -> Result<(), ClientError> {
 
 #[tokio::test]
 async fn only_a_client_with_a_certificate_of_the_ca_is_served() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let server = start(&wire(&ours.identity("server", HERE))).await;
     assert_eq!(ask(client(&ours.identity("client", HERE)), &server).await, Ok(()));
     // Each client trusts the server; the server must refuse them by itself.
@@ -133,7 +136,8 @@ fn stranger(authority: &Authority, shown: Option<&TlsConfig>) -> Client {
 
 #[tokio::test]
 async fn a_server_of_another_ca_or_with_another_name_is_not_believed() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let ours = Authority::new();
+    let theirs = Authority::new();
     let caller = client(&ours.identity("client", HERE));
     for files in [theirs.identity("server", HERE), ours.identity("server", "127.0.0.2")] {
         let server = start(&wire(&files)).await;
@@ -149,7 +153,8 @@ fn outdated(files: &TlsConfig) -> Mutual {
 
 #[tokio::test]
 async fn a_call_that_fails_for_an_expired_certificate_says_whose_it_is_and_since_when() {
-    let (authority, log) = (Authority::new(), Log::default());
+    let authority = Authority::new();
+    let log = Log::default();
     let written = log.clone();
     let subscriber = tracing_subscriber::fmt().with_writer(move || written.clone()).finish();
     let _logged = tracing::subscriber::set_default(subscriber);
@@ -256,7 +261,8 @@ async fn shown(server: &Running, files: &TlsConfig) -> Vec<u8> {
 #[tokio::test]
 async fn a_renewed_certificate_is_shown_without_a_restart_and_one_that_is_no_good_is_not() {
     let authority = Authority::new();
-    let (files, caller) = (authority.identity("server", HERE), authority.identity("client", HERE));
+    let files = authority.identity("server", HERE);
+    let caller = authority.identity("client", HERE);
     let mutual = Mutual::open(&files, &[here()], &Clock::system()).expect("an identity");
     let server = start(&Wire::Mutual(Box::new(mutual.clone()))).await;
     let first = shown(&server, &caller).await;

@@ -84,7 +84,8 @@ impl Dial for Counted {
 
 #[tokio::test]
 async fn a_connection_is_used_again_unless_much_of_an_answer_was_not_read() {
-    let (server, pool) = (start().await, pool());
+    let server = start().await;
+    let pool = pool();
     let first = ask(&pool, server.address).await;
     assert_eq!(ask(&pool, server.address).await, first);
     drop(pool.request(request(server.address)).await.expect("an answer"));
@@ -98,7 +99,8 @@ async fn a_connection_is_used_again_unless_much_of_an_answer_was_not_read() {
 #[tokio::test]
 async fn a_request_goes_over_another_connection_if_the_idle_one_was_closed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let (address, pool) = (listener.local_addr().expect("bound"), pool());
+    let address = listener.local_addr().expect("bound");
+    let pool = pool();
     let answer_once = async || {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         answer(&mut stream).await.expect("a request");

@@ -159,7 +159,8 @@ async fn an_early_answer_reaches_a_client_that_is_still_sending() {
 async fn a_head_that_trickles_in_is_cut_off_while_idle_connections_live() {
     let options = Options { head_patience: Duration::from_millis(100), ..options() };
     let server = start(options, routes()).await;
-    let (mut idle, mut slow) = (connect(&server).await, connect(&server).await);
+    let mut idle = connect(&server).await;
+    let mut slow = connect(&server).await;
     slow.write_all(b"GET /peer HTTP/1.1\r\nX-Slow: ").await.expect("connected");
     assert!(closes(&mut slow).await);
     let answer = talk(&mut idle, "GET /peer HTTP/1.1\r\nHost: h\r\n\r\n", "127.0.0.1").await;
@@ -188,9 +189,11 @@ async fn a_client_that_does_not_read_its_answer_is_cut_off_and_little_was_made_f
     let options = Options { stall_patience: Duration::from_millis(100), ..options() };
     let gone = Arc::new(Notify::new());
     let made = Arc::new(AtomicUsize::new(0));
-    let (end, count) = (Arc::clone(&gone), Arc::clone(&made));
+    let end = Arc::clone(&gone);
+    let count = Arc::clone(&made);
     let endless = get(move || {
-        let (guard, count) = (NotifyOnDrop(Arc::clone(&end)), Arc::clone(&count));
+        let guard = NotifyOnDrop(Arc::clone(&end));
+        let count = Arc::clone(&count);
         async move {
             Body::from_stream(futures::stream::repeat_with(move || {
                 let _alive = &guard;
@@ -223,7 +226,8 @@ async fn a_pausable_answer_outlasts_one_that_stalled_later() {
     });
     let pausable = get(|| async { (axum::Extension(bulkhead_service::http::Pausable), vec![0_u8; BYTES]) });
     let server = start(options, Router::new().route("/endless", endless).route("/pausable", pausable)).await;
-    let (mut paused, mut stalled) = (connect(&server).await, connect(&server).await);
+    let mut paused = connect(&server).await;
+    let mut stalled = connect(&server).await;
     paused.write_all(b"GET /pausable HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
     paused.read_exact(&mut [0]).await.expect("the answer begins");
     stalled.write_all(b"GET /endless HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
@@ -310,7 +314,9 @@ async fn behind_a_proxy_each_client_has_its_share_of_connections() {
     let proxies = [Network::parse("127.0.0.1").expect("an address")].into();
     let server = start(Options { connections_per_source_max: 1, proxies, ..options() }, routes()).await;
     let ask = |client: &str| format!("PROXY TCP4 {client} 192.0.2.9 5000 80\r\nGET /peer HTTP/1.1\r\nHost: h\r\n\r\n");
-    let (mut first, mut second, mut third) = (connect(&server).await, connect(&server).await, connect(&server).await);
+    let mut first = connect(&server).await;
+    let mut second = connect(&server).await;
+    let mut third = connect(&server).await;
     assert!(talk(&mut first, &ask("192.0.2.1"), "192.0.2.1:5000").await.starts_with("HTTP/1.1 200"));
     assert_eq!(talk(&mut second, &ask("192.0.2.1"), "192.0.2.1:5000").await, "", "one more of the same client");
     assert!(talk(&mut third, &ask("192.0.2.2"), "192.0.2.2:5000").await.starts_with("HTTP/1.1 200"));
@@ -370,15 +376,18 @@ async fn a_connection_beyond_the_limit_waits_for_a_slot() {
 
 #[tokio::test]
 async fn a_stopping_server_lets_the_request_in_flight_end() {
-    let (arrived, proceed) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (there, go) = (Arc::clone(&arrived), Arc::clone(&proceed));
+    let arrived = Arc::new(Notify::new());
+    let proceed = Arc::new(Notify::new());
+    let there = Arc::clone(&arrived);
+    let go = Arc::clone(&proceed);
     let slow = get(move || async move {
         there.notify_one();
         go.notified().await;
         "done"
     });
     let server = start(options(), Router::new().route("/slow", slow)).await;
-    let (mut stream, mut idle) = (connect(&server).await, connect(&server).await);
+    let mut stream = connect(&server).await;
+    let mut idle = connect(&server).await;
     stream.write_all(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await.expect("connected");
     arrived.notified().await;
     let address = server.address;

@@ -36,7 +36,8 @@ pub fn flip(directory: &Path, wanted: impl Fn(&Path) -> bool, bits: u64, dice: &
     }
     let mut hit = BTreeSet::new();
     for place in places {
-        let (mut at, mut index) = (place / 8, 0);
+        let mut at = place / 8;
+        let mut index = 0;
         while at >= files[index].1 {
             at -= files[index].1;
             index += 1;

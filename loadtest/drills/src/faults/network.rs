@@ -137,7 +137,8 @@ impl Network {
     /// # Errors
     /// When the kernel refuses.
     pub fn cut_one_way(self, from: End, to: End) -> anyhow::Result<()> {
-        let (from, to) = (from.address(), to.address());
+        let from = from.address();
+        let to = to.address();
         ip(&format!("-n {SWITCH} rule add from {from} to {to} blackhole priority {CUT_PRIORITY}"))
     }
 
@@ -161,7 +162,8 @@ fn rules() -> anyhow::Result<String> {
 /// Links a host to the switch. `inside` are the options with which `ip` works in the host's namespace.
 fn link(end: End, inside: &str) -> anyhow::Result<()> {
     let number = end.number();
-    let (near, far) = (format!("near{number}"), format!("far{number}"));
+    let near = format!("near{number}");
+    let far = format!("far{number}");
     ip(&format!("link add {near} type veth peer name {far}"))?;
     ip(&format!("link set {far} netns {SWITCH}"))?;
     if end != End::Clients {

@@ -26,7 +26,8 @@ impl Power {
     pub fn install(data: &Path, seed: u64) -> anyhow::Result<Self> {
         let mut mounts = BTreeMap::new();
         for ((name, place), number) in places().zip(0_u64..) {
-            let (store, point) = (data.join("volumes").join(&name), data.join(&place));
+            let store = data.join("volumes").join(&name);
+            let point = data.join(&place);
             for directory in [&store, &point] {
                 fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
             }

@@ -180,7 +180,8 @@ impl Image {
         dice: &mut StdRng,
         chance: impl Fn(usize, &Change) -> f64,
     ) -> io::Result<u64> {
-        let (mut kept, mut lost) = (0, BTreeSet::new());
+        let mut kept = 0;
+        let mut lost = BTreeSet::new();
         for (number, change) in pending.iter().enumerate() {
             let chance = chance(number, change);
             match change {
@@ -207,7 +208,8 @@ impl Image {
 fn overlay(change: &Change, buffer: &mut [u8], start: u64) {
     let end = start + buffer.len() as u64;
     let window = |at: u64, len: u64| {
-        let (from, to) = (at.max(start), at.saturating_add(len).min(end));
+        let from = at.max(start);
+        let to = at.saturating_add(len).min(end);
         (from < to).then_some((from, to))
     };
     match change {

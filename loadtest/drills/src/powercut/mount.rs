@@ -107,7 +107,8 @@ impl Drop for Mount {
 /// The kernel's reason.
 pub fn works_here() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let (store, point) = (directory.path().join("store"), directory.path().join("point"));
+    let store = directory.path().join("store");
+    let point = directory.path().join("point");
     std::fs::create_dir(&store)?;
     std::fs::create_dir(&point)?;
     let mut mount = Mount::new(Volume::new(&store, 0), &point)?;

@@ -24,7 +24,8 @@ impl Rig {
             return None;
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (store, point) = (directory.path().join("store"), directory.path().join("point"));
+        let store = directory.path().join("store");
+        let point = directory.path().join("point");
         fs::create_dir(&store).expect("writable");
         fs::create_dir(&point).expect("writable");
         let mount = Mount::new(Volume::new(&store, seed), &point).expect("mountable, as was just seen");

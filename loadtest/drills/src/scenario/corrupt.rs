@@ -90,7 +90,8 @@ pub async fn run(options: &Corrupt) -> anyhow::Result<()> {
 async fn parts(stage: &mut Stage, options: &Corrupt, data: u64) -> anyhow::Result<()> {
     let lengths = objects::lengths(LENGTHS, data, &mut stage.dice);
     let mut held = Objects::default();
-    let (target, bucket) = (stage.target.clone(), stage.bucket.clone());
+    let target = stage.target.clone();
+    let bucket = stage.bucket.clone();
     let written = held.write(Place { target: &target, bucket: &bucket }, "object", &lengths).await?;
     println!("written: {written}");
     extents(stage, options, &held, When::Running).await.context("extents of a running node")?;

@@ -77,7 +77,8 @@ impl fmt::Display for Done {
 
 /// Random lengths within `range`, log-uniform, which add up to `total` bytes or little more. Both ends of the range are included.
 pub fn lengths(range: RangeInclusive<u64>, total: u64, dice: &mut StdRng) -> Vec<u64> {
-    let (least, most) = (*range.start(), *range.end());
+    let least = *range.start();
+    let most = *range.end();
     let mut lengths = vec![least, most];
     let mut sum = least + most;
     while sum < total {
@@ -139,7 +140,8 @@ impl Objects {
     }
 
     async fn all(&self, place: Place<'_>, deed: Deed, keys: &[(String, u64)]) -> anyhow::Result<Done> {
-        let (begun, count) = (clock::now(), self.clients.unwrap_or(OBJECT_CLIENTS));
+        let begun = clock::now();
+        let count = self.clients.unwrap_or(OBJECT_CLIENTS);
         let clients = (0..count).map(|number| async move {
             let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
             let mut done = Done::default();

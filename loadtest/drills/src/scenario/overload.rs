@@ -194,12 +194,15 @@ fn phase(percent: f64, scale_of_all: f64, seconds: u64) -> Phase {
 /// Raises the load until the objective is missed twice in a row; one miss may be the machine's fault. If it was never met, the load is
 /// halved. Returns the highest throughput within the objective, per second.
 async fn find(engine: &Engine, base: f64, overload: &Overload) -> anyhow::Result<f64> {
-    let (mut most, mut offered, mut has_missed) = (0.0_f64, overload.from, false);
+    let mut most = 0.0_f64;
+    let mut offered = overload.from;
+    let mut has_missed = false;
     for _ in 0..STEPS_MAX {
         let step = Phase::new(format!("{offered:.0}/s"), Duration::from_secs(JUDGED_SECONDS), offered / base);
         let report = engine.run(&[step], |_| {}).await?;
         let Some(seen) = report.phases.first() else { anyhow::bail!("the run had no phase") };
-        let (done, p99) = (done(seen), p99_ms(seen));
+        let done = done(seen);
+        let p99 = p99_ms(seen);
         println!("  offered {offered:8.0}/s: done {done:8.0}/s, p99 {p99:8.1} ms");
         if !is_kept(overload, seen) {
             if has_missed && most > 0.0 {
@@ -256,7 +259,8 @@ fn judge(overload: &Overload, most: f64, report: &Report) -> Vec<String> {
     let mut complaints: Vec<String> = report.wrong.iter().map(|what| format!("wrong: {what}")).collect();
     complaints.extend(no_measure(overload, report));
     for (number, phase) in report.phases.iter().enumerate().take(OVER.len()) {
-        let (done, least) = (goodput(report, number), most * overload.goodput_percent / 100.0);
+        let done = goodput(report, number);
+        let least = most * overload.goodput_percent / 100.0;
         println!(
             "at {}: {done:.0}/s, {:.0}% of the highest load; p99 {:.0} ms",
             phase.name,
@@ -266,7 +270,8 @@ fn judge(overload: &Overload, most: f64, report: &Report) -> Vec<String> {
         if done < least {
             complaints.push(format!("at {} goodput was {done:.0}/s, {least:.0}/s are required", phase.name));
         }
-        let (p99, allowed) = (p99_ms(phase), overload.slo_p99_ms * 2.0);
+        let p99 = p99_ms(phase);
+        let allowed = overload.slo_p99_ms * 2.0;
         if p99 > allowed {
             complaints.push(format!("at {} p99 was {p99:.0} ms, {allowed:.0} ms are allowed", phase.name));
         }
@@ -298,7 +303,8 @@ fn grown(before: &BTreeMap<String, u64>, during: &BTreeMap<String, u64>) -> Vec<
         println!("memory of {name}: {} MiB, under overload {} MiB", mib(*bytes), mib(most));
     }
     let over = before.iter().filter_map(|(name, bytes)| {
-        let (allowed, most) = (bytes * 3 / 2 + MEMORY_SLACK, during.get(name).copied().unwrap_or_default());
+        let allowed = bytes * 3 / 2 + MEMORY_SLACK;
+        let most = during.get(name).copied().unwrap_or_default();
         (most > allowed).then(|| format!("{name} grew to {} MiB, {} are allowed", mib(most), mib(allowed)))
     });
     over.collect()

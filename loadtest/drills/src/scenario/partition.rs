@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn one_way_cuts_leave_the_other_way_and_one_link_leaves_a_node_that_hears_both() {
-        let (leader, follower) = (End::Node(2), End::Node(3));
+        let leader = End::Node(2);
+        let follower = End::Node(3);
         let cut = |cut: Cut| cut.directions(leader, follower);
         assert_eq!(cut(Cut::LeaderMuted), [(leader, End::Node(1)), (leader, follower)]);
         assert_eq!(cut(Cut::LeaderDeaf), [(End::Node(1), leader), (follower, leader)]);

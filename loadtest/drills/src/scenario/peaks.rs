@@ -28,7 +28,8 @@ impl Peaks {
             .collect();
         anyhow::ensure!(!servers.is_empty(), "no router and no node runs on this machine");
         let bytes = Arc::<Mutex<BTreeMap<String, u64>>>::default();
-        let (seen, mut watcher) = (bytes.clone(), JoinSet::new());
+        let seen = bytes.clone();
+        let mut watcher = JoinSet::new();
         watcher.spawn(async move {
             loop {
                 for (name, pid) in &servers {

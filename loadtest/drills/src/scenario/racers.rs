@@ -112,8 +112,11 @@ impl Field {
         let start = Arc::new(Barrier::new(usize::try_from(self.racers)? + 1));
         let mut tasks = JoinSet::new();
         for racer in 1..=self.racers {
-            let (target, start, condition) = (self.target.clone(), start.clone(), condition.clone());
-            let (bucket, key) = (self.bucket.clone(), key.to_owned());
+            let target = self.target.clone();
+            let start = start.clone();
+            let condition = condition.clone();
+            let bucket = self.bucket.clone();
+            let key = key.to_owned();
             tasks.spawn(async move {
                 let mut session = Session::new(target, PayloadHash::Signed).with_timeout(RACER_TIMEOUT);
                 let content = Content::of(&key, racer, CONTENT_BYTES);

@@ -60,7 +60,8 @@ async fn scene(stage: &mut Stage, count: usize) -> anyhow::Result<()> {
     let log = undo_log(stage).await?;
     println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
 
-    let (before, mut slowest) = (round(neighbour).await?, Duration::ZERO);
+    let before = round(neighbour).await?;
+    let mut slowest = Duration::ZERO;
     stage.cluster.command(&["account", "rewind", &stage.account.to_string(), "--at", &at, "--wait", "0"]).await?;
     let deadline = clock::now() + RESTORE_TIMEOUT;
     let (RewindStatus { began, counts, .. }, ended) = loop {
@@ -89,7 +90,8 @@ async fn undo_log(stage: &Stage) -> anyhow::Result<UndoLog> {
 }
 
 async fn round(place: Place<'_>) -> anyhow::Result<Duration> {
-    let (began, mut objects) = (clock::now(), Objects::default());
+    let began = clock::now();
+    let mut objects = Objects::default();
     objects.write(place, "object", &[LENGTHS[0]; ROUND_OBJECTS]).await?;
     objects.read(place).await?;
     Ok(clock::now() - began)

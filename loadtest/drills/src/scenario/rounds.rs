@@ -76,7 +76,8 @@ pub struct After {
 impl fmt::Display for After {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Verified { objects, bytes, absent } = self.verified;
-        let (seconds, mib) = (self.back.as_secs_f64(), bytes >> 20);
+        let seconds = self.back.as_secs_f64();
+        let mib = bytes >> 20;
         write!(
             f,
             "writes back after {seconds:.1} s; {objects} objects ({mib} MiB) equal, {absent} keys correctly absent"
@@ -136,7 +137,8 @@ impl Options {
     /// The rounds of each cluster and its seed. A cluster is replaced after some rounds, so that early states are tested again and its disk
     /// space is freed.
     pub fn clusters(&self) -> impl Iterator<Item = (RangeInclusive<u32>, u64)> + use<> {
-        let (rounds, seed) = (self.rounds, self.seed);
+        let rounds = self.rounds;
+        let seed = self.seed;
         let firsts = (1..=rounds).step_by(ROUNDS_PER_CLUSTER);
         firsts.zip(seed..).map(move |(first, seed)| {
             let last = first.saturating_add(ROUNDS_PER_CLUSTER as u32 - 1).min(rounds);
@@ -169,7 +171,8 @@ impl FaultRun {
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
         let traffic = Traffic::start(&target, &bucket, options.clients, seed, Sizes::Small);
         let dice = StdRng::seed_from_u64(seed);
-        let (cluster, total) = (site.cluster.clone(), Verified::default());
+        let cluster = site.cluster.clone();
+        let total = Verified::default();
         Ok(Self { site, cluster, cell, traffic, dice, target, bucket, total })
     }
 

@@ -216,7 +216,8 @@ impl Scene<'_> {
             Incident::Certificate => {
                 let tls = cluster.data().join("tls");
                 let short = tls.join("short");
-                let (out, days) = (short.to_string_lossy(), "5");
+                let out = short.to_string_lossy();
+                let days = "5";
                 cluster.command(&["tls", "authority", "--out", &out, "--days", days]).await?;
                 let names = ["--name", "s3", "--address", "127.0.0.1", "--days", days];
                 cluster.command(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &names].concat()).await?;

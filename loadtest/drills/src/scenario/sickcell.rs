@@ -132,7 +132,8 @@ async fn round(
     let usual = served.rate(Duration::from_secs(1)).await;
     let ailment = CellFault::begin(cluster, &nodes, sickness).await?;
     let during = watch(well, ill, &sickness.to_string(), Duration::from_secs(sick.sick_seconds)).await;
-    let (name, mut peak) = (format!("after {sickness}"), 0.0);
+    let name = format!("after {sickness}");
+    let mut peak = 0.0;
     let returning = async {
         ailment.end(cluster).await?;
         anyhow::Ok(watch(well, ill, &name, span).await)
@@ -173,7 +174,8 @@ async fn round(
 async fn watch(well: &Tenants, ill: &Tenants, name: &str, time: Duration) -> Summary {
     let begun = clock::now();
     tokio::time::sleep(time).await;
-    let (of_well, of_ill) = (well.pulse.between(begun, clock::now()), ill.pulse.between(begun, clock::now()));
+    let of_well = well.pulse.between(begun, clock::now());
+    let of_ill = ill.pulse.between(begun, clock::now());
     println!("  {name:16} well: {of_well}\n  {:16} sick: {of_ill}", "");
     of_well
 }

@@ -118,11 +118,13 @@ pub async fn run(slow: &SlowClients) -> anyhow::Result<()> {
     let (end, ended) = oneshot::channel();
     let mut slow_ones = JoinSet::new();
     slow_ones.spawn({
-        let (counts, arrival) = ((slow.loris, slow.deaf), Duration::from_secs(slow.arrival_seconds));
+        let counts = (slow.loris, slow.deaf);
+        let arrival = Duration::from_secs(slow.arrival_seconds);
         let tally = tally.clone();
         apart("slow clients", move || crowd(counts, arrival, (target, bucket), tally, ended))
     });
-    let (begun, span) = (clock::now(), Duration::from_secs(slow.slow_seconds));
+    let begun = clock::now();
+    let span = Duration::from_secs(slow.slow_seconds);
     let mut p99s = Vec::new();
     for fifth in 1..=5 {
         tokio::time::sleep_until((begun + span * fifth / 5).into()).await;
@@ -169,7 +171,8 @@ async fn crowd(
     tally: Arc<Tally>,
     ended: oneshot::Receiver<()>,
 ) {
-    let (begun, count) = (clock::now(), loris + deaf);
+    let begun = clock::now();
+    let count = loris + deaf;
     let mut tasks = JoinSet::new();
     for number in 0..count {
         let vice = match number {
@@ -179,7 +182,9 @@ async fn crowd(
             _ => SlowBehaviour::SlowBody,
         };
         let source = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + number / PER_SOURCE).unwrap_or(255));
-        let (target, bucket, tally) = (target.clone(), bucket.clone(), tally.clone());
+        let target = target.clone();
+        let bucket = bucket.clone();
+        let tally = tally.clone();
         let comes = begun + arrival.mul_f64(number as f64 / count as f64);
         tasks.spawn(async move {
             tokio::time::sleep_until(comes.into()).await;

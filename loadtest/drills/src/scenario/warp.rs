@@ -115,7 +115,8 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
     let bytes = warp.obj_size;
     populate(&site.target, &bucket, 0..warp.objects, connections, move |number| (key(number), bytes)).await?;
 
-    let (began, wall) = (clock::now(), clock::wall());
+    let began = clock::now();
+    let wall = clock::wall();
     let end = began + Duration::from_secs(warp.duration);
     let fresh = Arc::new(AtomicU64::new(warp.objects));
     let mut clients = JoinSet::new();

@@ -141,7 +141,8 @@ async fn scene(stage: &mut Stage, options: &Wipe) -> anyhow::Result<()> {
         summary.reads_checked,
         summary.listings_checked
     );
-    let (objects, mib) = (moving.objects, moving.bytes >> 20);
+    let objects = moving.objects;
+    let mib = moving.bytes >> 20;
     println!("  verified: of the clients {objects} objects ({mib} MiB); of those written first {still}");
     Ok(())
 }

@@ -72,15 +72,19 @@ pub struct CellEndpoint {
 
 impl CellEndpoint {
     pub async fn start() -> Self {
-        let (local, peer) = (Arc::new(FakeNode::start().await), FakeNode::start().await);
-        let (c1, c2) = (FakeNode::start().await, FakeNode::start().await);
+        let local = Arc::new(FakeNode::start().await);
+        let peer = FakeNode::start().await;
+        let c1 = FakeNode::start().await;
+        let c2 = FakeNode::start().await;
         let mut table = table(1, ("c1", 1), &[("c1", &[&c1])]);
         add_cell(&mut table, "c2", &[c2.address]);
         table.buckets.insert("foreign".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
-        let (control_plane, dir) = (ControlPlane::start(table).await, tempfile::tempdir().expect("a directory"));
+        let control_plane = ControlPlane::start(table).await;
+        let dir = tempfile::tempdir().expect("a directory");
         let router = router(dir.path(), control_plane.address()).await;
         // The node's own address is not that of `local`, so a try over the network would be noticed.
-        let (nodes, index) = (routes([c1.address, peer.address].into_iter()), Arc::new(Index::default()));
+        let nodes = routes([c1.address, peer.address].into_iter());
+        let index = Arc::new(Index::default());
         let host = Host {
             env: Env::for_tests(5),
             cell: "c1".parse().expect("a label"),
@@ -93,8 +97,8 @@ impl CellEndpoint {
         };
         let node = Arc::clone(&local);
         let service = tower::service_fn(move |request: Request<TryBody>| {
-            let (node, request) =
-                (node.clone(), request.map(|body| RequestBody::of_answer(body, TIMEOUT, Clock::system())));
+            let node = node.clone();
+            let request = request.map(|body| RequestBody::of_answer(body, TIMEOUT, Clock::system()));
             async move { Ok::<_, Infallible>(node.call(request).await) }
         });
         let config = EndpointConfig::new(any());

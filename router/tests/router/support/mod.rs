@@ -63,8 +63,8 @@ pub fn table(version: u64, home: (&str, u64), cells: &[(&str, &[&FakeNode])]) ->
 
 /// Adds a second account with [`OTHER_KEY`], at a cell whose nodes are at `nodes`.
 pub fn add_cell(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
-    let (id, account) =
-        (cell.parse::<CellId>().expect("a label"), AccountId::new(AccountId::FIRST + 1).expect("in range"));
+    let id = cell.parse::<CellId>().expect("a label");
+    let account = AccountId::new(AccountId::FIRST + 1).expect("in range");
     table.accounts.insert(account, Home { cell: id.clone(), epoch: Epoch(1) });
     table.keys.insert(OTHER_KEY.parse().expect("a key id"), account);
     table.cells.insert(id, routes(nodes.iter().copied()));

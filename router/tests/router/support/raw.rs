@@ -54,9 +54,13 @@ pub struct RawNode {
 impl RawNode {
     pub async fn start(babble: Babble) -> Self {
         let listener = TcpListener::bind(any()).await.expect("a free port");
-        let (address, env) = (listener.local_addr().expect("bound"), Env::for_tests(4));
-        let (said, requests) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (counted, asked, tasks) = (Arc::clone(&said), Arc::clone(&requests), env.tasks.clone());
+        let address = listener.local_addr().expect("bound");
+        let env = Env::for_tests(4);
+        let said = Arc::new(AtomicU64::new(0));
+        let requests = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&said);
+        let asked = Arc::clone(&requests);
+        let tasks = env.tasks.clone();
         env.tasks.spawn("raw node", async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tasks.spawn("raw connection", talk(stream, babble, Arc::clone(&counted), Arc::clone(&asked)));

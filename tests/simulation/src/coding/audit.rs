@@ -58,7 +58,8 @@ pub fn lacks_disk(chunks: &ChunkStore, id: ChunkId) -> bool {
 
 /// Checks that all large blobs have only shards, and that small blobs have none. Returns the number of coded blobs.
 pub fn finished(nodes: &[Node], erasure: Erasure) -> Result<u64, String> {
-    let (replica, mut coded) = (&nodes.first().ok_or("the cell is down")?.replica, 0);
+    let replica = &nodes.first().ok_or("the cell is down")?.replica;
+    let mut coded = 0;
     for (blob, len, chunk_bytes) in named_blobs(replica) {
         match (coding_of(replica, blob).map(|row| row.phase), len >= erasure.blob_bytes_min) {
             (None, false) => continue,

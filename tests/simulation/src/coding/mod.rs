@@ -25,7 +25,8 @@ impl World {
     fn running_nodes(&self, cell: &str) -> Vec<Node> {
         let hosts = self.ids_in(cell).into_iter().map(|id| &self.hosts[id - 1]);
         let nodes = hosts.filter_map(|host| {
-            let (az, parts) = ((host.slot - 1) % SLOTS, host.parts()?);
+            let az = (host.slot - 1) % SLOTS;
+            let parts = host.parts()?;
             Some(Node { az, replica: parts.replica.clone(), chunks: parts.cell.chunks.clone() })
         });
         nodes.collect()

@@ -66,7 +66,8 @@ impl World {
         body: Option<Bytes>,
         tries: u32,
     ) -> Result<Option<Reply>, String> {
-        let (mut client, key) = (self.client(0), key.to_owned());
+        let mut client = self.client(0);
+        let key = key.to_owned();
         let task = self.clients.runtime.spawn(async move {
             for _ in 0..tries {
                 let mut call = Call::new(method.clone(), BUCKET, &key);
@@ -88,7 +89,9 @@ impl World {
         let blobs = |world: &Self| -> Vec<_> {
             world.running_nodes(CELLS[0]).iter().flat_map(|node| named_blobs(&node.replica)).collect()
         };
-        let (before, key, body) = (blobs(self), format!("object-{}", self.now), content(self.now, OBJECT_BYTES));
+        let before = blobs(self);
+        let key = format!("object-{}", self.now);
+        let body = content(self.now, OBJECT_BYTES);
         self.request(Method::PUT, &key, Some(body.clone()), TRIES)?.ok_or("an object cannot be written")?;
         let new = blobs(self).into_iter().find(|blob| !before.contains(blob));
         let (blob, len, chunk_bytes) = new.ok_or("an object has no blob")?;

@@ -9,7 +9,8 @@ use crate::{faults::SLOTS, host::CELLS, world::World};
 /// Replaces a healthy node, and then a wiped one in another AZ.
 pub fn replace_nodes(world: &mut World) -> Result<(), String> {
     // A read reports missing shards to repair, so one object is left for the census to find.
-    let (read, unread) = (fully_coded(world)?, fully_coded(world)?);
+    let read = fully_coded(world)?;
+    let unread = fully_coded(world)?;
     for (slot, is_wiped) in [(world.rotten, false), (world.rotten % SLOTS + 1, true)] {
         require(world.replace(slot, is_wiped), "a replacement does not begin")?;
         let mut outcome = Ok(());

@@ -73,7 +73,8 @@ impl Scenario {
 
     pub fn run(self, world: &mut World) -> Result<(), String> {
         (0..world.routers.len()).for_each(|at| world.start_router(at));
-        let (all, one) = (world.ids(), world.ids_of(world.rotten));
+        let all = world.ids();
+        let one = world.ids_of(world.rotten);
         match self {
             Self::Crashes => at_each_stage(world, |world, object| interrupt(world, object, &all, Down::Kill)),
             Self::PowerCuts => at_each_stage(world, |world, object| interrupt(world, object, &all, Down::Power)),
@@ -127,7 +128,8 @@ fn interrupt(world: &mut World, object: &Object, ids: &[HostId], how: Down) -> R
 
 /// The data disks hang during the deletion, so the coder continues only after the blob has been released.
 fn delete(world: &mut World, object: &Object) -> Result<(), String> {
-    let (stage, disks) = (world.stage(object), all_disks());
+    let stage = world.stage(object);
+    let disks = all_disks();
     set_defects(world, &disks, Some(Defect::Hung));
     world.delete_object(object)?;
     set_defects(world, &disks, None);
@@ -140,7 +142,8 @@ fn delete(world: &mut World, object: &Object) -> Result<(), String> {
 
 /// A disk is lost during the grace period of one object, and before another is written. Both must keep their copies.
 fn missing_disk(world: &mut World) -> Result<(), String> {
-    let (coded, node) = (world.put_object()?, world.rotten);
+    let coded = world.put_object()?;
+    let node = world.rotten;
     world.reach(&coded, Stage::Coded)?;
     // A running node would need longer than the short grace period to notice the loss.
     world.stop(node, Down::Power);
@@ -186,7 +189,8 @@ fn losses(world: &mut World) -> Result<(), String> {
     let mut disks = all_disks();
     disks.retain(|(node, bay)| node % INSTALLED != *bay);
     disks.sort_by_cached_key(|_| world.rng.u64());
-    let (four, fifth) = (&disks[..SCHEME.parity()], [disks[SCHEME.parity()]]);
+    let four = &disks[..SCHEME.parity()];
+    let fifth = [disks[SCHEME.parity()]];
     set_defects(world, four, Some(Defect::Failed));
     world.read_object(&object).map_err(|why| format!("without the disks {four:?}: {why}"))?;
     set_defects(world, &fifth, Some(Defect::Failed));
@@ -228,7 +232,8 @@ fn wrong_shard(world: &mut World) -> Result<(), String> {
 
 /// Blobs are due only after a day, so nothing but the rule can cause an object to be coded.
 fn transition(world: &mut World) -> Result<(), String> {
-    let (cold, other) = (world.put_object()?, world.put_object()?);
+    let cold = world.put_object()?;
+    let other = world.put_object()?;
     let rule = format!(
         "<LifecycleConfiguration><Rule><ID>cold</ID><Status>Enabled</Status><Filter><Prefix>{}</Prefix></Filter>\
          <Transition><Date>2020-01-01T00:00:00Z</Date><StorageClass>STANDARD_IA</StorageClass></Transition>\

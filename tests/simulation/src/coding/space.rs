@@ -139,7 +139,8 @@ fn set_pace(world: &World, pace: &str) {
 }
 
 fn put(world: &mut World, number: u64) -> Result<Response, String> {
-    let (mut client, key) = (world.client(0), number.to_string());
+    let mut client = world.client(0);
+    let key = number.to_string();
     let task = world.clients.runtime.spawn(async move {
         for _ in 0..TRIES {
             let body = Payload::Bytes(content(number, OBJECT_BYTES as usize));

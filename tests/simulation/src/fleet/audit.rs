@@ -60,8 +60,8 @@ fn written(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<Wri
 }
 
 async fn versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found> {
-    let (listing, mut found) =
-        (fleet.insist(account, Request::new("GET", format!("{bucket}?versions="))).await, Vec::new());
+    let listing = fleet.insist(account, Request::new("GET", format!("{bucket}?versions="))).await;
+    let mut found = Vec::new();
     if !listing.is_done() {
         fleet.log(format!("tenant {}: list {bucket}: {listing}", fleet.id(account)));
     }
@@ -105,7 +105,8 @@ async fn left_behind(fleet: &Fleet, account: usize) -> Vec<Found> {
 }
 
 pub fn fate(fleet: &Fleet, write: &Write) -> Fate {
-    let (history, now) = (fleet.history(), fleet.now());
+    let history = fleet.history();
+    let now = fleet.now();
     if oracle::has_no_copy(&history, &history.events[write.event], &write.name()) {
         return Fate::MayBeDestroyed;
     }
@@ -137,7 +138,8 @@ fn check_acknowledged(fleet: &Fleet, write: &Write, found: &[Found]) {
 }
 
 fn check_present(fleet: &Fleet, Found { write, version, .. }: &Found) {
-    let (history, name) = (fleet.history(), write.name());
+    let history = fleet.history();
+    let name = write.name();
     let is_refused = history.events[write.event].outcome == Outcome::Refused;
     fleet.require(!is_refused, Rule::StaysDeleted, || format!("{name} exists although its PUT was refused"));
     let is_deleted = history.of(write.account, &["delete-version"]).any(|deletion| {

@@ -11,7 +11,8 @@ const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Writes the files that a successful certification leaves. Nothing is measured.
 pub fn issue(Of { id, cell }: Of<'_>) {
-    let (cpu_model, kernel) = ("simulated".into(), "simulated".into());
+    let cpu_model = "simulated".into();
+    let kernel = "simulated".into();
     let statement = Statement {
         version: CERTIFICATE_VERSION,
         blueprint: cell.blueprint.clone(),

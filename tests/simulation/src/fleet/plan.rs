@@ -88,7 +88,8 @@ fn cycle_length(incidents: usize) -> usize {
 }
 
 pub fn steps(seed: u64) -> Vec<Step> {
-    let (rng, all) = (Rng::from_seed(mixed(!seed)), features::actions());
+    let rng = Rng::from_seed(mixed(!seed));
+    let all = features::actions();
     let step = |at, action| Step { at, action, account: usize::from(rng.below(4) == 0), variant: rng.below(VARIANTS) };
     if seed >= disasters::FIRST_SEED {
         let actions = all.iter().filter(|action| disasters::actions_of(seed).contains(&action.name));

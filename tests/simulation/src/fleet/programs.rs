@@ -98,7 +98,10 @@ impl Program {
     pub fn control_plane(id: HostId, shape: Shape, provisioner: Arc<Provisioner>) -> Self {
         let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", address(PEER_PORT, id));
         let members = shape.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
-        let (api, apis, peer, data) = (admin(id), shape.apis(), address(PEER_PORT, id), data(id));
+        let api = admin(id);
+        let apis = shape.apis();
+        let peer = address(PEER_PORT, id);
+        let data = data(id);
         let is_waived = !shape.is_single_cell();
         let region = if shape.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
         let config = parse(&format!(
@@ -123,7 +126,10 @@ impl Program {
     }
 
     pub fn router(id: HostId, shape: Shape) -> Self {
-        let (data, s3, admin, apis) = (data(id), address(S3_PORT, id), admin(id), shape.apis());
+        let data = data(id);
+        let s3 = address(S3_PORT, id);
+        let admin = admin(id);
+        let apis = shape.apis();
         Self::Router(parse(&format!(
             "data = {data:?}
              s3 = '{s3}'
@@ -134,7 +140,8 @@ impl Program {
     }
 
     pub fn worker(id: HostId, region: &str, shape: Shape) -> Self {
-        let (admin, apis) = (admin(id), shape.apis());
+        let admin = admin(id);
+        let apis = shape.apis();
         Self::Worker(parse(&format!(
             "name = 'worker-{id}'
              region = '{region}'
@@ -152,8 +159,8 @@ impl Program {
         match self.clone() {
             Self::Node(node) => {
                 let NodeProgram { host, config, index, chunks, bays, installer } = *node;
-                let (further, build) =
-                    (bays.opener(chunks.clone(), env.clone()), installer.launch(host, &config.blueprint));
+                let further = bays.opener(chunks.clone(), env.clone());
+                let build = installer.launch(host, &config.blueprint);
                 let disks = SimulatedDisks { index, chunks: Arc::new(chunks), further, machine: Some(Arc::new(build)) };
                 bulkhead_cell::node::Node::simulate(config, env, disks).map(erased).boxed()
             }

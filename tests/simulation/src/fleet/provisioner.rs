@@ -117,7 +117,8 @@ impl Provisioner {
         write(&format!("cells/c{cell}/admin.token"), TOKEN);
         let is_large = *self.large.lock() == Some(cell);
         let hosts = if is_large { shape::hosts(cell, LARGE_CELL_NODES) } else { self.shape.nodes(cell) };
-        let (azs, mut cells) = (blueprint.topology.azs.iter().cloned().cycle(), self.cells.lock());
+        let azs = blueprint.topology.azs.iter().cloned().cycle();
+        let mut cells = self.cells.lock();
         let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
         nodes.iter().map(|(_, node)| node.clone()).collect()
     }
@@ -132,7 +133,9 @@ impl Provisioner {
 
     fn program(&self, cell: Cell, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
-        let (data, apis, region) = (data(id), self.shape.apis(), REGIONS[region(cell)]);
+        let data = data(id);
+        let apis = self.shape.apis();
+        let region = REGIONS[region(cell)];
         let listen = address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
         let bays = self.salvaged.lock().remove(node).unwrap_or_else(|| Bays::new(id as u64, self.shape.data_disks));
@@ -165,7 +168,8 @@ impl Provisioner {
             cell_key: [cell as u8; 32],
             endpoint_problem: None,
         };
-        let (chunks, installer) = (FaultyDisk::new(id as u64, 100 << 30), Arc::clone(&self.installer));
+        let chunks = FaultyDisk::new(id as u64, 100 << 30);
+        let installer = Arc::clone(&self.installer);
         Program::Node(Box::new(NodeProgram { host: id, config, index: Default::default(), chunks, bays, installer }))
     }
 }
@@ -214,7 +218,8 @@ impl Nodes for Provisioner {
 
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Provided<()> {
         self.retired.lock().insert(node);
-        let (stamped, node) = (shape::hosts(number(of.id.as_str()), LARGE_CELL_NODES), node.0 as usize);
+        let stamped = shape::hosts(number(of.id.as_str()), LARGE_CELL_NODES);
+        let node = node.0 as usize;
         let host = stamped.get(node - 1).copied().unwrap_or(spare_host(node));
         self.world.order(move |world| world.destroy(host));
         Ok(())

@@ -125,7 +125,8 @@ impl Run {
                     && let (said, broken) = shorter.start()?
                     && rule(broken).as_ref() == Some(&first)
                 {
-                    (self, output) = (shorter, said);
+                    self = shorter;
+                    output = said;
                 }
             }
             if size == 1 && self.steps.len() == before {
@@ -140,7 +141,9 @@ impl Run {
 
 /// Performs the runs on all cores until one fails, and adds up their counts.
 fn all(runs: &[Run]) -> Result<Counts, String> {
-    let (next, sums, failed) = (AtomicUsize::new(0), Mutex::new(Counts::new()), Mutex::new(None));
+    let next = AtomicUsize::new(0);
+    let sums = Mutex::new(Counts::new());
+    let failed = Mutex::new(None);
     let work = || {
         while let Some(run) = runs.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failed.lock().is_none()) {
             let (output, broken) = run.start()?;
@@ -187,7 +190,8 @@ pub fn seeds(first: u64, count: u64) -> Result<(), String> {
     }
     let count_of = |name: &str| counts.get(name).copied().unwrap_or(0);
     let commands = features::actions().into_iter().filter(|action| action.actor == Actor::Operator);
-    let (names, mut gaps): (Vec<_>, _) = (commands.map(|action| action.name).collect(), Vec::new());
+    let names: Vec<_> = commands.map(|action| action.name).collect();
+    let mut gaps = Vec::new();
     println!("How often each command succeeded, and how often it overlapped with each other command:");
     println!("{:19}succeeded{}", "", (1..=names.len()).map(|column| format!("{column:5}")).collect::<String>());
     for (row, name) in names.iter().enumerate() {
@@ -247,7 +251,8 @@ pub fn the_same_seed_gives_the_same_fleet() -> Result<(), String> {
     runs[1].steps.push("0:enable-endpoints:0:0".parse()?);
     runs[0].steps.extend(["0:several-disks:0:0".parse::<Step>()?, "0:empty-disk:0:0".parse()?]);
     for run in runs {
-        let (first, second) = (run.start()?.0, run.start()?.0);
+        let first = run.start()?.0;
+        let second = run.start()?.0;
         if first != second {
             let lines = first.lines().zip(second.lines()).find(|(one, other)| one != other);
             return Err(format!("seed {} ran twice and differs: {lines:?}", run.seed));

@@ -191,7 +191,8 @@ impl Fleet {
 
     /// Repeats an attempt for up to `ms` simulated milliseconds.
     pub async fn within<T>(&self, ms: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-        let (until, mut pause) = (elapsed() + ms, 100);
+        let until = elapsed() + ms;
+        let mut pause = 100;
         loop {
             match attempt().await {
                 Err(_) if elapsed() < until => self.sleep(pause).await,
@@ -217,7 +218,8 @@ impl Fleet {
 
     /// Records the start of an event, and returns its position.
     pub fn begin(&self, kind: &'static str, account: Option<usize>, subject: String) -> usize {
-        let (began, events) = (self.now(), &mut self.history_mut().events);
+        let began = self.now();
+        let events = &mut self.history_mut().events;
         let outcome = Outcome::Unknown;
         events.push(Event {
             kind,
@@ -235,7 +237,8 @@ impl Fleet {
 
     pub fn end(&self, event: usize, outcome: Outcome) {
         let event = &mut self.history_mut().events[event];
-        (event.ended, event.outcome) = (self.now(), outcome);
+        event.ended = self.now();
+        event.outcome = outcome;
         if outcome == Outcome::Done {
             self.count(event.kind.into());
         }

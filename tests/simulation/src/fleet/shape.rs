@@ -57,8 +57,8 @@ impl Shape {
     pub fn of(seed: u64, steps: &[Step]) -> Self {
         let has = |names: &[&str]| steps.iter().any(|step| names.contains(&step.action.name));
         let three_if = |condition| if condition { 3 } else { 1 };
-        let (is_large, has_disks) =
-            (has(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]), has(&[SEVERAL_DISKS, ERASURE_CODING]));
+        let is_large = has(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]);
+        let has_disks = has(&[SEVERAL_DISKS, ERASURE_CODING]);
         Self {
             cells: if has(&[NEW_CELL, OLD_CELL, DISASTER]) { 1 } else { 4 },
             first_cell_nodes: if is_large { LARGE_CELL_NODES } else { three_if(has_disks || seed % 25 == 12) },
@@ -115,7 +115,8 @@ impl Shape {
         blueprint.topology.voters = self.voters;
         blueprint.capacity.inline_bytes = self.inline_cap;
         if self.has_index_disk {
-            let (count, bytes) = (self.data_disks as u32, bays::DISK_BYTES);
+            let count = self.data_disks as u32;
+            let bytes = bays::DISK_BYTES;
             blueprint.hardware.disks = Some(Disks { count, bytes, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.hardware.index_disk_bytes = Some(bytes);
         }

@@ -76,7 +76,8 @@ pub struct Request {
 
 impl Request {
     pub fn new(method: &str, target: impl Into<String>) -> Self {
-        let (method, target) = (method.parse().expect("a method"), target.into());
+        let method = method.parse().expect("a method");
+        let target = target.into();
         let outcome = |body: &[u8]| {
             if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
         };
@@ -176,7 +177,8 @@ impl fmt::Display for Reply {
 
 /// The contents of all XML elements with this name.
 pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
+    let open = format!("<{name}>");
+    let close = format!("</{name}>");
     let all: Vec<_> = document.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect();
     all.into_iter()
 }
@@ -189,7 +191,8 @@ impl Fleet {
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
         let Request { service, method, target, mut headers, body, via, key, body_delay, outcome } = request;
-        let (to, target) = (via.address(), format!("/{}", target.trim_end_matches('?')));
+        let to = via.address();
+        let target = format!("/{}", target.trim_end_matches('?'));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
         let marker = matches!(via, Entrance::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));

@@ -96,7 +96,8 @@ impl Process {
     fn door(&self) -> Door {
         let sockets = Arc::clone(&self.sockets);
         Arc::new(move |line| {
-            let (accept, peer) = (Arc::clone(&sockets.listeners.lock()[&line.port()]), address(S3_PORT, line.caller()));
+            let accept = Arc::clone(&sockets.listeners.lock()[&line.port()]);
+            let peer = address(S3_PORT, line.caller());
             accept(Box::new(line), peer)
         })
     }
@@ -213,7 +214,8 @@ impl World {
             match (message.act, process) {
                 (Act::Begin { start, .. }, Some(process)) => start(&process.up),
                 (Act::Begin { refused, .. }, None) => {
-                    let (from, to) = (message.to, message.from);
+                    let from = message.to;
+                    let to = message.from;
                     self.wires.send(Message { from, to, label: "refused".into(), act: Act::End(refused), of: None });
                 }
                 (Act::End(end), _) => end(),
@@ -236,9 +238,12 @@ impl World {
         }
         self.wires.lighten(id);
         let process = Process::new(id, self.now, self.rng.u64(), &self.wires);
-        let (starting, door) = (host.program.start(process.up.env.clone()), process.door());
-        let (open, stores) = (Arc::clone(&process.up.door), Arc::clone(&process.stores));
-        let (restart, remote) = (Arc::clone(&process.restart), self.remote.clone());
+        let starting = host.program.start(process.up.env.clone());
+        let door = process.door();
+        let open = Arc::clone(&process.up.door);
+        let stores = Arc::clone(&process.stores);
+        let restart = Arc::clone(&process.restart);
+        let remote = self.remote.clone();
         process.up.runtime.spawn(async move {
             let running = starting.await.unwrap_or_else(|why| panic!("host {id} does not start: {why}"));
             if let Some(node) = running.downcast_ref::<Node>() {
@@ -291,7 +296,8 @@ impl World {
         if how == Down::Power {
             self.wires.darken(id);
         }
-        (host.outages, host.process) = (host.outages + 1, None);
+        host.outages = host.outages + 1;
+        host.process = None;
         host.program.crash(how, &self.rng);
     }
 

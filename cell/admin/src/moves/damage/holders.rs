@@ -116,7 +116,8 @@ impl State {
             }
         }
         for (chunk, is_readable) in chunks {
-            let (holders, version_id) = (self.current.entry(chunk).or_default(), version.map(version_id::show));
+            let holders = self.current.entry(chunk).or_default();
+            let version_id = version.map(version_id::show);
             holders.insert(Holder { is_readable, bucket: bucket.to_owned(), key: key.clone(), version_id });
             if holders.len() > HOLDERS_LISTED / lost.len() {
                 holders.pop_last();

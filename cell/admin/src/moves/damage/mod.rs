@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 impl Moves {
     /// Reads a chunk for a transfer or an inspection. Returns [`Chunk::skipped`] if it is unrecoverable.
     pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
-        let (id, until) = (ChunkId { blob, index }, self.cell.env.clock.now() + LOST_CHUNK_AWAITED);
+        let id = ChunkId { blob, index };
+        let until = self.cell.env.clock.now() + LOST_CHUNK_AWAITED;
         loop {
             match self.cell.chunks.get(id, 0..len, self.cell.chunk_deadline()).await {
                 Err(GetError::Missing { .. }) if self.cell.chunks.repairs().is_unrecoverable(id) => {
@@ -55,7 +56,8 @@ impl Moves {
                 encode(self.write_lost(account, ChunkId { blob, index }, name, chunk).await)
             }
             DamageCall::Searched { repaired, unrecoverable } => {
-                let (chunks, id) = (&self.cell.chunks, |(blob, index)| ChunkId { blob, index });
+                let chunks = &self.cell.chunks;
+                let id = |(blob, index)| ChunkId { blob, index };
                 repaired.into_iter().for_each(|chunk| chunks.repairs().note_found(id(chunk)));
                 unrecoverable.into_iter().for_each(|chunk| chunks.note_lost(id(chunk), true));
                 encode(Ok(()))

@@ -58,11 +58,14 @@ pub fn of(view: &dyn Reader, chunk: ChunkId) -> Result<Option<Owner>, StoreError
         None => logged_buckets(view, account)?,
     };
     let rest = len.saturating_sub(u64::from(chunk.index) * u64::from(chunk_bytes));
-    let (len, index) = (u32::try_from(rest).unwrap_or(u32::MAX).min(chunk_bytes), chunk.index);
-    let (mut name, mut version_id) = (None, None);
+    let len = u32::try_from(rest).unwrap_or(u32::MAX).min(chunk_bytes);
+    let index = chunk.index;
+    let mut name = None;
+    let mut version_id = None;
     for candidate in candidates {
         if let Some(found) = search(view, (account, &candidate, &key), &|one| one.blob == blob)? {
-            (bucket, version_id) = (Some(candidate.clone()), found.version_id);
+            bucket = Some(candidate.clone());
+            version_id = found.version_id;
             name = Some(ChunkName { bucket: candidate, key: key.clone(), blob: found.identity, index, len });
             break;
         }
@@ -111,7 +114,8 @@ pub fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<
             if !copy::is_object(family, &row.key)? {
                 continue;
             }
-            let (key, references) = (keys::version_row(family, &row.key)?.1, of_object(&format::decode(value)?));
+            let key = keys::version_row(family, &row.key)?.1;
+            let references = of_object(&format::decode(value)?);
             for (name, found) in names.iter().zip(&mut found) {
                 if (&name.bucket, &name.key) == (&bucket.name, &key)
                     && let Some(reference) = references.iter().find(|one| one.identity == name.blob)
@@ -147,7 +151,8 @@ fn of_object(object: &Object) -> Vec<Reference> {
             Some(encryption) => encrypted(segment, encryption.origin(segment.blob)).identity,
             // An unencrypted blob has no id that is stable across cells.
             None => {
-                let (written, etag) = (object.modified.0, hex::encode(object.etag.md5));
+                let written = object.modified.0;
+                let etag = hex::encode(object.etag.md5);
                 format!("written {written} {etag} {number} {} {}", segment.len, segment.chunk_bytes)
             }
         };
@@ -222,7 +227,9 @@ fn first(
 
 /// The names of the buckets in an account's undo log.
 fn logged_buckets(view: &dyn Reader, account: AccountId) -> Result<Vec<String>, StoreError> {
-    let (prefix, mut cursor, mut names) = (keys::undo::of_account(account), view.cursor(replays::FAMILY), Vec::new());
+    let prefix = keys::undo::of_account(account);
+    let mut cursor = view.cursor(replays::FAMILY);
+    let mut names = Vec::new();
     cursor.seek(&prefix)?;
     while let Some((rest, _)) = within(&*cursor, &prefix) {
         let name = keys::undo::name(rest)?;

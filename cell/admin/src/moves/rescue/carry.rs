@@ -61,7 +61,8 @@ impl Moves {
         let object = overwritten::find(view.reader(), &(bucket, key.clone(), id))?.ok_or(Refusal::NoSuchVersion)?;
         // The summary comes from a worker, which must not choose where a merge writes the version.
         let kept = search::kept_as(state.name, &key, &object, kept.origin.failed_over)?;
-        let (mut account_key, mut secret) = (None, None);
+        let mut account_key = None;
+        let mut secret = None;
         if let Some(encryption) = &object.encryption {
             let own = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
             let wrap = |secret: Secret| self.key.wrap(&self.cell.env.rng, &secret);

@@ -159,16 +159,20 @@ fn find(view: &IndexView, account: AccountId, id: &str) -> Result<Option<(Bucket
 
 fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptVersion>, bool), MoveError> {
     let Some(hidden) = unsent::bucket(view.reader(), account)? else { return Ok((Vec::new(), false)) };
-    let (mut cursor, mut found, now) = (view.reader().cursor(objects::FAMILY), Vec::new(), view.time()?);
+    let mut cursor = view.reader().cursor(objects::FAMILY);
+    let mut found = Vec::new();
+    let now = view.time()?;
     cursor.seek(&[objects::at(hidden.id, after.as_bytes()), vec![0]].concat())?;
     while let Some((id, value)) = within(&*cursor, &objects::at(hidden.id, &[])) {
         if found.len() == UNSENT_PER_CALL {
             return Ok((found, true));
         }
-        let (id, object): (_, Object) = (objects::key(id)?, format::decode(value)?);
+        let id = objects::key(id)?;
+        let object: Object = format::decode(value)?;
         let Kept { bucket, key, origin } =
             Kept::parse(&id).ok_or_else(|| permanent(format!("the kept version {id:?} has an invalid id")))?;
-        let (locks, expiry) = (Locks::of(&object.marks, now), Day::default().after(object.modified, UNSENT_KEPT_DAYS));
+        let locks = Locks::of(&object.marks, now);
+        let expiry = Day::default().after(object.modified, UNSENT_KEPT_DAYS);
         let until = locks.retention.map_or(expiry, |retention| retention.until.max(expiry));
         found.push(KeptVersion {
             id,

@@ -79,7 +79,8 @@ impl Messages {
 
     /// Notes the next messages of the account, and returns where the search continues.
     pub fn scan(&mut self, view: &dyn Reader, account: AccountId, from: u64) -> Result<Option<Search>, MoveError> {
-        let (all, from) = (accounts::of_kind(AccountTag::Message, account), queues::message(account, from).key);
+        let all = accounts::of_kind(AccountTag::Message, account);
+        let from = queues::message(account, from).key;
         for (key, _) in read::rows::<Place>(view, &all, &from, UNSENT_PER_CALL)? {
             self.numbers.insert(queues::of_numbered(&key)?.1);
         }
@@ -137,7 +138,8 @@ pub(super) fn is_lacking(view: &dyn Reader, account: AccountId, summary: &[u8]) 
 
 impl Moves {
     pub(super) async fn read_message(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
-        let (mut summary, mut account_key): (Summary, _) = (call::decode(summary)?, None);
+        let mut summary: Summary = call::decode(summary)?;
+        let mut account_key = None;
         let view = self.cell.index.read(self.deadline()).await?;
         let stored = queues::message(account, summary.number).get(view.reader())?;
         summary.message = stored.ok_or_else(|| permanent("the message no longer exists"))?;
@@ -154,7 +156,8 @@ impl Moves {
     pub(super) async fn store_message(&self, account: AccountId, carried: &[u8]) -> Result<Receipt, MoveError> {
         let Carried { summary, account_key } = call::decode(carried)?;
         let view = self.serving(account).await?;
-        let (rescued, mut key) = (Rescued::key(&view, account, summary.id())?, None);
+        let rescued = Rescued::key(&view, account, summary.id())?;
+        let mut key = None;
         let Summary { number, queue, mut message, .. } = summary;
         // Creating the queue here could undo its deletion, and restore a policy that the tenant has revoked.
         let queue = queues::queue(account, &queue).get(view.reader())?.ok_or_else(|| {

@@ -148,7 +148,8 @@ pub(super) fn kept_as(
     if unsent::is_hidden(&bucket) {
         return Kept::parse(key).ok_or_else(|| permanent(format!("the kept version {key:?} has an invalid id")));
     }
-    let (version, modified) = (object.version(), object.modified);
+    let version = object.version();
+    let modified = object.modified;
     let replica = object.replication.filter(|status| status.is_replica());
     let origin = Origin { version, modified, failed_over, has_lost_key: false, replica };
     Ok(Kept { bucket, key: key.to_owned(), origin })
@@ -183,7 +184,8 @@ fn in_feed(
             key_ids.extend(named_keys::written(row)?);
             done += 1;
         }
-        (next, done) = (number + 1, 0);
+        next = number + 1;
+        done = 0;
     }
     let position = call::encode(&Position { feed: Some((next, done)), ..from });
     let next = match messages.changed.clone().filter(|changed| !changed.is_empty()) {

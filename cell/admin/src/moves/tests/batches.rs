@@ -17,7 +17,9 @@ use futures::future::join_all;
 
 /// Returns the pages after `position`, and the position after them.
 async fn export(source: &Cell, position: &Bytes, stored: &Bytes) -> (Vec<Bytes>, Bytes) {
-    let (follower, position, stored) = (FOLLOWER.into(), position.clone(), stored.clone());
+    let follower = FOLLOWER.into();
+    let position = position.clone();
+    let stored = stored.clone();
     let wanted = ExportPages { follower, position, stored, pages_max: 16, blob_bytes: u64::MAX };
     let Batch { pages, .. } = source.must(Call::ExportPages(wanted)).await;
     let end = pages.last().expect("never empty").position.clone();
@@ -35,7 +37,8 @@ async fn write(source: &Cell, target: &Cell, import: u64, blobs: &[Blob]) {
 }
 
 async fn import(target: &Cell, onto: &Status, pages: &[Bytes], staged: Option<u64>) -> ImportedPages {
-    let (step, position) = (onto.step, onto.position.clone());
+    let step = onto.step;
+    let position = onto.position.clone();
     target.must(Call::ImportPages(ImportPages { began: Epoch(1), step, position, pages: pages.into(), staged })).await
 }
 

@@ -51,7 +51,8 @@ async fn each_proof_deletes_a_complete_copy() {
 
 #[tokio::test]
 async fn an_incomplete_copy_and_one_from_a_backup_need_no_proof_from_elsewhere() {
-    let (source, copy) = (Cell::source().await, Cell::start(2, FLEET_TOKEN).await);
+    let source = Cell::source().await;
+    let copy = Cell::start(2, FLEET_TOKEN).await;
     copy.begin_copy(&source).await;
     assert!(matches!(copy.must::<Status>(Call::Forget { step: 0 }).await.presence, Presence::Absent { .. }));
 
@@ -68,8 +69,8 @@ async fn no_proof_deletes_an_account_that_is_served_or_fenced() {
     assert_eq!(cell.must::<Status>(discard(DiscardProof::Released)).await.objects, 2);
     cell.order(Order::Fence { epoch: Epoch(1) }).await.expect("it serves");
     assert_eq!(cell.must::<Status>(discard(DiscardProof::Released)).await.objects, 2);
-    let (order, terms) =
-        (Order::Prepare { began: Epoch(5), keeps: None }, Terms { follower: FOLLOWER.into(), ..Terms::default() });
+    let order = Order::Prepare { began: Epoch(5), keeps: None };
+    let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
     assert!(cell.call::<Status>(Call::ProvenOrder { order, terms, proof: verified(5) }).await.is_err());
     assert_eq!(cell.status().await.objects, 2);
 }

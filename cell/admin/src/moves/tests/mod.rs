@@ -57,7 +57,8 @@ impl Cell {
     }
 
     async fn start_from(key: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
-        let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
+        let env = Env::system();
+        let dir = TempDir::new().expect("a temporary directory");
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
         let capacity = blueprint.capacity.clone();
         // Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
@@ -84,7 +85,8 @@ impl Cell {
 
     /// A source, and a target whose copy has begun and is empty.
     async fn pair() -> (Self, Self) {
-        let (source, target) = (Self::source().await, Self::start(2, FLEET_TOKEN).await);
+        let source = Self::source().await;
+        let target = Self::start(2, FLEET_TOKEN).await;
         target.begin_copy(&source).await;
         (source, target)
     }
@@ -174,10 +176,12 @@ impl Cell {
 
     /// Returns the number of bytes read.
     async fn inspect(&self) -> Result<u64, Failure> {
-        let (mut from, mut total) = (None, 0);
+        let mut from = None;
+        let mut total = 0;
         loop {
             let (next, bytes): (Option<Bytes>, u64) = self.call(Call::Inspect { from }).await?;
-            (from, total) = (next, total + bytes);
+            from = next;
+            total = total + bytes;
             if from.is_none() {
                 return Ok(total);
             }

@@ -78,7 +78,8 @@ async fn repeated_skipping_and_stale_pages_change_nothing() {
     target.catch_up(&source).await;
     source.put("small", body(4, 100)).await;
     target.catch_up(&source).await;
-    let (step, digests) = (target.status().await.step, target.digests().await);
+    let step = target.status().await.step;
+    let digests = target.digests().await;
 
     for wrong in [1, step, step + 2] {
         assert!(matches!(target.import(wrong, first.clone()).await, Ok(Receipt::Imported(now)) if now.step == step));
@@ -104,7 +105,8 @@ async fn damage_that_digests_do_not_show_fails_an_inspection_and_is_not_copied()
 
 #[tokio::test]
 async fn a_cell_of_another_fleet_cannot_open_a_page() {
-    let (source, stranger) = (Cell::source().await, Cell::start(2, "the-token-of-another-fleet-of-cells").await);
+    let source = Cell::source().await;
+    let stranger = Cell::start(2, "the-token-of-another-fleet-of-cells").await;
     stranger.begin_copy(&source).await;
     let refused = stranger.import(1, stranger.next_page(&source).await.expect("a first page")).await;
     assert!(matches!(&refused, Err(Failure::Permanent(why)) if why.contains("secrets")), "{refused:?}");

@@ -60,7 +60,8 @@ async fn a_cell_whose_blobs_are_too_small_to_be_coded_reports_that_it_is_full() 
 
 #[tokio::test]
 async fn a_move_from_a_replicated_cell_waits_for_the_coder() {
-    let (source, target) = (with_seven_objects(Cell::start(1, FLEET_TOKEN).await).await, coded(1).await);
+    let source = with_seven_objects(Cell::start(1, FLEET_TOKEN).await).await;
+    let target = coded(1).await;
     for objects in [9, 11] {
         let huge = target.moves.check_room(WriteKind::Transfer, objects * LARGE as u64).map_err(Failure::from);
         assert!(matches!(huge, Err(Failure::Permanent(why)) if why.contains(NO_RAW_SPACE)), "waiting cannot help");

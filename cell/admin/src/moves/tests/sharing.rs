@@ -134,12 +134,14 @@ async fn a_page_is_refused_if_its_blob_was_released_after_the_translation() {
         let (source, target) = Cell::pair().await;
         target.catch_up(&source).await;
         source.share(BUCKET, "copy", source.record(key)).await;
-        let (parcel, reusable) = (target.parcel(&source).await, Some(target.moves.reusable(account(1))));
+        let parcel = target.parcel(&source).await;
+        let reusable = Some(target.moves.reusable(account(1)));
         let stale = translate::page(target.moves.cell.index.local().reader(), parcel, Vec::new(), reusable);
         source.apply(delete(source.bucket_id(BUCKET), &[key, "copy"])).await;
         target.catch_up(&source).await;
 
-        let (step, page) = (target.status().await.step + 1, Box::new(stale.expect("no new blob").page));
+        let step = target.status().await.step + 1;
+        let page = Box::new(stale.expect("no new blob").page);
         let import = MoveCommand::ImportShared { account: account(1), began: Epoch(1), step, page };
         let refused = target.moves.execute(Command::Move(import)).await.expect_err("the blob is gone");
         assert!(matches!(refused, MoveError::Refused(Refusal::NotShared)), "{refused}");
@@ -151,7 +153,8 @@ async fn a_page_is_refused_if_its_blob_was_released_after_the_translation() {
 async fn a_target_with_format_13_gets_a_blob_for_each_copy() {
     let (source, target) = Cell::pair().await;
     source.share(BUCKET, "copy", source.record("large")).await;
-    let (parcel, fresh) = (target.parcel(&source).await, (1..=3_u128).map(Into::into).collect());
+    let parcel = target.parcel(&source).await;
+    let fresh = (1..=3_u128).map(Into::into).collect();
     let translated = translate::page(target.moves.cell.index.local().reader(), parcel, fresh, None).expect("a page");
     assert_eq!(translated.wanted.len(), 2);
     assert!(translated.page.formats().max() < Some(format::V14));

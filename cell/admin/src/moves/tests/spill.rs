@@ -47,7 +47,8 @@ async fn small_bodies_become_chunks_at_the_limit_until_deletes_make_room() {
 
 #[tokio::test]
 async fn an_account_moves_into_a_cell_without_room_for_inline_bodies_and_back() {
-    let (old, new) = (Cell::source().await, Cell::start_with(2, FLEET_TOKEN, Some(0)).await);
+    let old = Cell::source().await;
+    let new = Cell::start_with(2, FLEET_TOKEN, Some(0)).await;
     new.begin_copy(&old).await;
     old.put("empty", Bytes::new()).await;
     old.put("largest", body(3, 16 << 10)).await;
@@ -72,7 +73,8 @@ async fn an_account_moves_into_a_cell_without_room_for_inline_bodies_and_back() 
 async fn a_restored_object_becomes_a_chunk_unless_its_body_is_truncated() {
     let cell = Cell::at_limit().await;
     let restore = |stored| {
-        let (bucket, object) = (cell.bucket_id(BUCKET), cell.record("small"));
+        let bucket = cell.bucket_id(BUCKET);
+        let object = cell.record("small");
         let incoming = Incoming { bucket, key: "restored".into(), object, sources: Vec::new(), body: Some(stored) };
         let began = Timestamp(u64::MAX);
         cell.moves.take(account(1), incoming, None, move |object, body| Received::Restored { object, body, began })
@@ -85,7 +87,8 @@ async fn a_restored_object_becomes_a_chunk_unless_its_body_is_truncated() {
 #[tokio::test]
 async fn undo_records_that_share_a_body_share_its_chunk() {
     let cell = Cell::at_limit().await;
-    let (object, stored) = (cell.record("small"), cell.stored_body("small"));
+    let object = cell.record("small");
+    let stored = cell.stored_body("small");
     let record = |body: Option<Bytes>| MovedRecord {
         time: Timestamp(1),
         bucket: BUCKET.into(),
@@ -100,7 +103,8 @@ async fn undo_records_that_share_a_body_share_its_chunk() {
     for record in page.records {
         let object: Object = format::decode(record.object().expect("an object")).expect("valid");
         let (Layout::Segments(segments), None) = (object.layout, record.body) else { panic!("still inline") };
-        let (node, range) = (&cell.moves.cell, 0..stored.len() as u32);
+        let node = &cell.moves.cell;
+        let range = 0..stored.len() as u32;
         let chunk = node.chunks.get(chunk_id(segments[0].blob, 0), range, node.chunk_deadline()).await;
         assert_eq!(chunk.expect("readable"), stored);
     }

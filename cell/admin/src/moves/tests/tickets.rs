@@ -116,9 +116,11 @@ async fn first_page(source: &Link) -> Bytes {
 
 #[tokio::test]
 async fn a_ticket_is_refused_for_another_account_or_cell_after_its_expiry_and_when_altered() {
-    let (cell, valid) = (Cell::source().await, claims(1, export()));
+    let cell = Cell::source().await;
+    let valid = claims(1, export());
     let link = cell.worker(1, export(), None).await;
-    let (fork, expired) = (link.fork(), issuer().issue(&Claims { expires: Timestamp(1), ..valid.clone() }));
+    let fork = link.fork();
+    let expired = issuer().issue(&Claims { expires: Timestamp(1), ..valid.clone() });
     let [new, old] = [&issuer().issue(&valid), &expired].map(call::encode);
     let extended: Ticket = call::decode(&[&new[..new.len() - 64], &old[old.len() - 64..]].concat()).expect("a string");
     for (ticket, why) in [
@@ -137,8 +139,12 @@ async fn a_ticket_is_refused_for_another_account_or_cell_after_its_expiry_and_wh
 
 #[tokio::test]
 async fn no_ticket_allows_a_fence_a_deletion_or_the_calls_of_another_job() {
-    let (cell, follower) = (Cell::source().await, || FOLLOWER.to_owned());
-    let (epoch, began, terms, bytes) = (BEGAN, BEGAN, Terms::default, Bytes::new);
+    let cell = Cell::source().await;
+    let follower = || FOLLOWER.to_owned();
+    let epoch = BEGAN;
+    let began = BEGAN;
+    let terms = Terms::default;
+    let bytes = Bytes::new;
     let forbidden = [
         Call::Order(Order::Fence { epoch }, terms()),
         Call::Order(Order::Activate { began, epoch }, terms()),
@@ -185,7 +191,8 @@ async fn no_ticket_allows_a_fence_a_deletion_or_the_calls_of_another_job() {
 #[tokio::test]
 async fn a_ticket_reads_only_the_chunks_of_its_account_even_after_their_release() {
     let (source, _target) = Cell::pair().await;
-    let (own, other) = (source.worker(1, export(), None).await, source.worker(2, export(), None).await);
+    let own = source.worker(1, export(), None).await;
+    let other = source.worker(2, export(), None).await;
     let (_, _, blob) = source.large_object().await;
     let read = Call::ReadChunk { blob: blob.into(), index: 0, len: 100 };
     let chunk = own.chunk(blob.into(), (0, 100)).await.expect("the account's own chunk");
@@ -202,7 +209,8 @@ async fn a_ticket_reads_only_the_chunks_of_its_account_even_after_their_release(
 #[tokio::test]
 async fn a_ticket_does_not_reach_the_replicas_of_another_account() {
     let cell = Cell::source().await;
-    let ((BucketId(bucket), object, _), peer) = (cell.large_object().await, Some(cell.public().await));
+    let (BucketId(bucket), object, _) = cell.large_object().await;
+    let peer = Some(cell.public().await);
     let role = (account(1), "/", "role", "id", Vec::<String>::new(), BUCKET);
     let to = Destination { bucket: "other".into(), account: None, key: None, class: None, names_owner: false };
     let replica = call::encode(&(format::FORMAT_OF_REPLICAS, role, to, "large", object.version().id, None::<()>));
@@ -224,7 +232,8 @@ async fn a_new_replication_job_revokes_the_earlier_tickets_of_its_account() {
     let settle = Call::Settle { bucket, versions: Vec::new() };
     let begin =
         async || cell.worker(1, Grant::SendReplicas { job: cell.must(Call::BeginReplication).await }, None).await;
-    let (old, new) = (begin().await, begin().await);
+    let old = begin().await;
+    let new = begin().await;
     assert_eq!(new.call(&settle).await, Ok(()));
     for call in [
         settle,
@@ -242,7 +251,8 @@ async fn a_new_replication_job_revokes_the_earlier_tickets_of_its_account() {
 #[tokio::test]
 async fn exported_keys_open_neither_with_the_fleet_token_nor_in_a_third_cell() {
     // The third cell even has the cell key of the target.
-    let ((source, target), third) = (Cell::pair().await, Cell::start(2, FLEET_TOKEN).await);
+    let (source, target) = Cell::pair().await;
+    let third = Cell::start(2, FLEET_TOKEN).await;
     let peer = Some(target.public().await);
     let signed = first_page(&source.worker(1, export(), peer).await).await;
     let page = &signed[..signed.len() - 32];
@@ -266,7 +276,8 @@ async fn exported_keys_open_neither_with_the_fleet_token_nor_in_a_third_cell() {
 async fn a_worker_can_deliver_a_page_but_cannot_alter_or_redirect_it() {
     let (source, target) = Cell::pair().await;
     let page = first_page(&source.worker(1, export(), Some(target.public().await)).await).await;
-    let (peer, import) = (Some(source.public().await), |page| Call::Import { began: BEGAN, step: 1, page });
+    let peer = Some(source.public().await);
+    let import = |page| Call::Import { began: BEGAN, step: 1, page };
     let mut altered = page.to_vec();
     altered[page.windows(5).position(|text| text == b"small").expect("the object's key")] = b'S';
     for (number, grant, call) in [

@@ -22,7 +22,8 @@ use bytes::Bytes;
 
 #[tokio::test]
 async fn a_version_with_a_destroyed_key_is_confirmed_only_under_its_own_name() {
-    let (old, home) = (Cell::source().await, Cell::start(2, FLEET_TOKEN).await.serving().await);
+    let old = Cell::source().await;
+    let home = Cell::start(2, FLEET_TOKEN).await.serving().await;
     old.put("unsent-destroyed", body(3, 100)).await;
     old.put("unsent-readable", body(4, 100)).await;
     old.order(Order::Fence { epoch: Epoch(1) }).await.expect("it serves");
@@ -47,7 +48,8 @@ async fn a_version_with_a_destroyed_key_is_confirmed_only_under_its_own_name() {
 #[tokio::test]
 async fn a_worker_cannot_rename_a_version_or_the_queue_of_a_message() {
     const NAME: &str = "genuine";
-    let (old, account) = (Cell::source().await, account(1));
+    let old = Cell::source().await;
+    let account = account(1);
     old.put(NAME, body(3, 100)).await;
     let view = old.moves.cell.index.read(old.moves.deadline()).await.expect("readable");
     let revision = view.identities_revision(account).expect("readable");

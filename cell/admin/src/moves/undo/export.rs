@@ -74,8 +74,11 @@ pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) ->
     // No available rewind needs the records up to `since`.
     let first = [&after[..], &[0]].concat().max((since.0 + 1).to_be_bytes().to_vec());
     cursor.seek(&[&times[..], &first].concat())?;
-    let (mut records, mut bytes, mut blob_bytes) = (Vec::new(), 0, 0);
-    let (mut is_full, mut is_held_back) = (false, false);
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    let mut blob_bytes = 0;
+    let mut is_full = false;
+    let mut is_held_back = false;
     while let Some((rest, _)) = within(&*cursor, &times) {
         let (record, blobs) = read(view, account, rest)?;
         let [value, body] = [&record.before, &record.body].map(|part| part.as_ref().map_or(0, Bytes::len));
@@ -87,7 +90,8 @@ pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) ->
             break;
         }
         records.push(record);
-        (after, blob_bytes) = (Bytes::copy_from_slice(rest), blob_bytes + blobs);
+        after = Bytes::copy_from_slice(rest);
+        blob_bytes = blob_bytes + blobs;
         cursor.advance()?;
     }
     let is_last = !(is_full || is_held_back && fenced.is_some());

@@ -44,7 +44,8 @@ pub fn clearing(
     }
     let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
     let earliest = Window { days: parcel.days, since: parcel.page.since }.earliest(now);
-    let (seen, log) = (keys::undo::position(account).get(view)?, keys::undo::log(account).get(view)?);
+    let seen = keys::undo::position(account).get(view)?;
+    let log = keys::undo::log(account).get(view)?;
     // A late page of another worker does not show what the source keeps now, and the log may already have been verified for the switch.
     if seen.is_some() && seen != parcel.page.from {
         return Ok(None);
@@ -70,7 +71,8 @@ pub fn page(
     mut reusable: Reusable,
 ) -> Result<(LogPage, Vec<(Blob, BlobId)>), StoreError> {
     let account = reusable.account;
-    let (mut wanted, mut in_page) = (Vec::new(), BTreeMap::<(String, String), Object>::new());
+    let mut wanted = Vec::new();
+    let mut in_page = BTreeMap::<(String, String), Object>::new();
     for mut record in std::mem::take(&mut page.records) {
         if keys::undo::by_time(account, record.item(), record.time).get(view)?.is_some() {
             continue;
@@ -82,7 +84,8 @@ pub fn page(
             let is_intact = |own: &Object| ids(&own.layout).into_iter().all(|blob| reusable.is_intact(blob));
             let ids = match candidates.find(|own| has_same_bytes(own, &object) && is_intact(own)) {
                 Some(own) => {
-                    (record.is_shared, record.body) = (true, None);
+                    record.is_shared = true;
+                    record.body = None;
                     ids(&own.layout)
                 }
                 None => {
@@ -109,7 +112,8 @@ fn assign(
     (reusable, fresh): (&mut Reusable, &mut Vec<BlobId>),
     wanted: &mut Vec<(Blob, BlobId)>,
 ) -> Result<Vec<BlobId>, StoreError> {
-    let (stored, mut ids) = (chunked(object), Vec::new());
+    let stored = chunked(object);
+    let mut ids = Vec::new();
     for (blob, segment) in shares::blobs(&object.layout) {
         let (len, chunk_bytes) = segment.map_or((object.len, 0), |segment| (segment.len, segment.chunk_bytes));
         let origin = object.encryption.as_ref().map(|encryption| encryption.origin(blob));
@@ -130,7 +134,8 @@ fn stored(view: &dyn Reader, account: AccountId, item: Item<'_>, object: &Object
         found.extend(keys::objects::row(bucket.id, item.key).get(view)?);
         found.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
     }
-    let (mut records, of_item) = (view.cursor(keys::replays::FAMILY), keys::undo::of_item(account, item));
+    let mut records = view.cursor(keys::replays::FAMILY);
+    let of_item = keys::undo::of_item(account, item);
     records.seek(&keys::undo::before(account, item, object.modified).key)?;
     // The first record may belong to the write itself, and then holds the previous object.
     for _ in 0..2 {

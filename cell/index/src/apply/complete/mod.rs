@@ -86,7 +86,9 @@ fn assemble(upload: &Upload, parts: &mut BTreeMap<u16, Part>, complete: &Complet
         parts: Vec::with_capacity(listed.len()),
     };
     for (at, (number, part)) in listed.iter().enumerate() {
-        let (number, len, is_last) = (*number, part.len, at + 1 == listed.len());
+        let number = *number;
+        let len = part.len;
+        let is_last = at + 1 == listed.len();
         if len < PART_BYTES_MIN && !is_last {
             return Err(Refusal::EntityTooSmall { number, len, min: PART_BYTES_MIN });
         }

@@ -127,12 +127,15 @@ fn examine(
     let Some(mut backlog) = draft.get(&queues::backlog(account, id))?.filter(|backlog| backlog.messages > 0) else {
         return Ok(true);
     };
-    let (mut messages, mut bytes, mut stopped) = (0, 0, None);
+    let mut messages = 0;
+    let mut bytes = 0;
+    let mut stopped = None;
     read::scheduled(draft.view(), (account, id), backlog.head, until, |place, number| {
         let missing =
             || StoreError::Corrupt { what: "a queue's schedule", why: format!("message {number} is missing") };
         let stored = draft.stored(accounts::FAMILY, &queues::message(account, number).key)?.ok_or_else(missing)?;
-        (messages, bytes) = (messages + 1, bytes + stored.len());
+        messages = messages + 1;
+        bytes = bytes + stored.len();
         if !see(draft, number, format::decode(&stored)?, stored.len())?
             || messages >= EXAMINED_MAX
             || bytes >= EXAMINED_BYTES

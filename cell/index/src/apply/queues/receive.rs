@@ -24,7 +24,8 @@ pub(super) fn receive(
 ) -> Result<Vec<(Receipt, Message)>, StoreError> {
     let now = draft.time();
     let visible = after(now, visibility_seconds.unwrap_or(queue.visibility_seconds));
-    let (mut received, mut received_bytes) = (Vec::new(), 0);
+    let mut received = Vec::new();
+    let mut received_bytes = 0;
     examine(draft, (account, queue.id), now, |draft, number, mut message, bytes| {
         let row = queues::message(account, number);
         if let Some(policy) = queue.dead_letters.as_ref().filter(|policy| message.receives >= policy.receives_max)
@@ -106,7 +107,8 @@ fn expire(draft: &mut Draft<'_>, account: AccountId, queue: &Queue, number: u64)
     let now = draft.time();
     draft.delete(queues::message(account, number));
     report(draft, account, &queue.name, |activity| {
-        (activity.expired, activity.last_expired) = (activity.expired + 1, Some(now));
+        activity.expired = activity.expired + 1;
+        activity.last_expired = Some(now);
     })
 }
 

@@ -21,7 +21,8 @@ pub(super) fn start(
         return Err(QueueRefusal::RedriveRuns.into());
     }
     let total = draft.get(&queues::backlog(account, queue.id))?.map_or(0, |backlog| backlog.messages);
-    let (started, state) = (draft.time(), RedriveState::Running);
+    let started = draft.time();
+    let state = RedriveState::Running;
     store(draft, account, queue, Redrive { started, destination, allowed, per_second, total, moved: 0, state })
 }
 

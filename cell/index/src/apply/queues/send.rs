@@ -83,7 +83,8 @@ pub(in crate::apply) fn notify(
     let Some((_, targets)) = resolve(draft, account, Some(&source), to)? else {
         return count_dropped(draft, account, None);
     };
-    let (has_room, now) = (check_room(draft, account, EVENT_QUOTA_FACTOR)?.is_ok(), draft.time());
+    let has_room = check_room(draft, account, EVENT_QUOTA_FACTOR)?.is_ok();
+    let now = draft.time();
     let id = derived_id(&account.value().to_be_bytes(), draft.cell.queues.next_number(now));
     for target in &targets {
         if has_room {
@@ -194,6 +195,7 @@ fn derived_id(from: &[u8], number: u64) -> MessageId {
 fn count_dropped(draft: &mut Draft<'_>, account: AccountId, queue: Option<&Queue>) -> Result<(), StoreError> {
     let now = draft.time();
     report(draft, account, queue.map_or("", |queue| &queue.name), |activity| {
-        (activity.dropped, activity.last_dropped) = (activity.dropped + 1, Some(now));
+        activity.dropped = activity.dropped + 1;
+        activity.last_dropped = Some(now);
     })
 }

@@ -48,10 +48,12 @@ impl Totals {
         if AccountTag::of(key) != Some(AccountTag::Message) {
             return Ok(None);
         }
-        let (place, (_, number)): (Place, _) = (format::decode(value)?, queues::of_numbered(key)?);
+        let place: Place = format::decode(value)?;
+        let (_, number) = queues::of_numbered(key)?;
         let backlog =
             load(self.backlogs.entry((account, place.queue)), draft, || queues::backlog(account, place.queue))?;
-        let (hash, position) = (digest::leaf(accounts::FAMILY, key, value), (place.visible, number));
+        let hash = digest::leaf(accounts::FAMILY, key, value);
+        let position = (place.visible, number);
         if is_added {
             totals.sum.add(hash);
             backlog.head = if backlog.messages == 0 { position } else { backlog.head.min(position) };

@@ -99,7 +99,8 @@ pub(in crate::apply) fn update_replica(
     let Some(status) = replica.replication.filter(|status| status.is_replica() && replica.etag == source.etag) else {
         return Err(Refusal::NotImported.into());
     };
-    let (now, before) = (draft.time(), replica.marks.clone());
+    let now = draft.time();
+    let before = replica.marks.clone();
     let unchanged_tags = status.source_tags().filter(|digest| *digest == tags_digest(&tags));
     if unchanged_tags.is_none() {
         set(&mut replica.marks, ObjectChange::Tags(tags), now)?;

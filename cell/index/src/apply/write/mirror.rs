@@ -124,7 +124,8 @@ impl Contents<'_> {
         let part: Part = format::decode(value).map_err(unreadable)?;
         self.count(Usage { bytes: part.len, objects: 0 }, is_new);
         // The page may have deleted the upload of an old part already.
-        let (layout, manifest) = (Layout::Segments(part.segments), part.manifest.filter(|_| is_new));
+        let layout = Layout::Segments(part.segments);
+        let manifest = part.manifest.filter(|_| is_new);
         let origins = upload.and_then(|upload| upload.encryption).map(|_| &part.origins);
         let sources = import::sources((&layout, part.len), manifest.as_deref(), origins)?;
         self.hold(is_new, &key, (&layout, sources), origins.is_some());
@@ -136,7 +137,8 @@ impl Contents<'_> {
     }
 
     fn hold(&mut self, is_new: bool, key: &str, (layout, sources): (&Layout, Vec<Source>), is_encrypted: bool) {
-        let (blobs, key) = (if is_new { &mut self.after } else { &mut self.before }, Rc::<str>::from(key));
+        let blobs = if is_new { &mut self.after } else { &mut self.before };
+        let key = Rc::<str>::from(key);
         for ((blob, segment), source) in shares::blobs(layout).into_iter().zip(sources) {
             blobs.push((blob, Held { key: Rc::clone(&key), segment, source, is_encrypted }));
         }

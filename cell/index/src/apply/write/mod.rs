@@ -101,7 +101,9 @@ pub(super) fn batch<T>(
 impl Writer<'_, '_> {
     /// Makes an object the current version of its key. Sets its date, version and replication status, and returns it as stored.
     pub fn put(&mut self, key: &str, condition: &Condition, object: Object, content: Content<'_>) -> Decision<Object> {
-        let (at, row, now) = (At { bucket: self.bucket, key }, objects::row(self.bucket, key), self.draft.time());
+        let at = At { bucket: self.bucket, key };
+        let row = objects::row(self.bucket, key);
+        let now = self.draft.time();
         match content {
             Content::New(_) => check_key(self.draft, self.state.owner, object.encryption.as_ref())?,
             Content::Kept => {}

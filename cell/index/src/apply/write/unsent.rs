@@ -27,7 +27,8 @@ pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decisio
     if unsent::bucket(draft.view(), owner)?.is_some() {
         return Ok(());
     }
-    let (created, encryption) = (draft.time(), BucketEncryption::default());
+    let created = draft.time();
+    let encryption = BucketEncryption::default();
     // Purges and the destruction of KMS keys look for locked versions only in buckets with object lock.
     let mode = BucketMode { object_lock: Some(ObjectLock::default()), ..BucketMode::default() };
     let bucket = Bucket { id: BucketId(0), owner, created, claim: ClaimId(0), location: None, mode, encryption };
@@ -79,7 +80,8 @@ pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str)
     timers::pause_deletion_of_key(draft, state.owner, &object)?;
 
     let at = At { bucket: own.id, key: &key };
-    let (name, is_last) = (state.name.clone(), state.usage.objects == 1);
+    let name = state.name.clone();
+    let is_last = state.usage.objects == 1;
     batch(draft, (hidden, state), Limit::Capacity, |writer| {
         writer.change.remove(Usage { bytes: object.len, objects: 1 });
         writer.draft.delete(objects::row(hidden, id));

@@ -36,7 +36,8 @@ pub struct DeletedPage {
 pub fn list_deleted(view: &dyn Reader, bucket: &PastBucket, query: &ListQuery<'_>) -> Result<DeletedPage, StoreError> {
     let fold = Fold::new(query.prefix, query.delimiter);
     let mut search = Search { view, bucket, records: view.cursor(keys::replays::FAMILY), seeks: 0 };
-    let (mut page, mut last) = (DeletedPage::default(), query.after.map(str::to_owned));
+    let mut page = DeletedPage::default();
+    let mut last = query.after.map(str::to_owned);
     while let Some(key) = search.next_key(fold, last.as_deref())? {
         if page.objects.len() + page.common_prefixes.len() >= query.max_keys || search.seeks >= DELETED_SEEKS_MAX {
             page.next = last.filter(|_| query.max_keys > 0);
@@ -113,7 +114,9 @@ impl Search<'_> {
         let PastBucket { account, name, at, .. } = self.bucket;
         let item = Item { bucket: name, kind: OBJECT, key };
         let of_item = keys::undo::of_item(*account, item);
-        let (mut start, mut probes, mut last) = (at.0.saturating_add(1), 0, None);
+        let mut start = at.0.saturating_add(1);
+        let mut probes = 0;
+        let mut last = None;
         while start < end {
             let probe = if probes < DELETED_LINEAR_SEEKS { start } else { start.midpoint(end) };
             probes += 1;

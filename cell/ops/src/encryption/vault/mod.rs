@@ -182,7 +182,8 @@ impl Vault {
                 .parse()
                 .map_err(|error| format!("{address} is not a valid address: {error}"))?;
             let attempts = async {
-                let (mut uri, mut paused) = (first.clone(), Duration::ZERO);
+                let mut uri = first.clone();
+                let mut paused = Duration::ZERO;
                 for attempt in 1..=VAULT_TRIES {
                     match self.attempt(&uri, action, body).await {
                         Attempt::Answered(answer) => return Ok(answer),

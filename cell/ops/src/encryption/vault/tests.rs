@@ -28,7 +28,8 @@ impl Server {
     /// Gives the scripted answers first, and then succeeds.
     async fn start(script: impl IntoIterator<Item = Step>) -> Self {
         let script = Arc::new(Mutex::new(script.into_iter().collect::<VecDeque<_>>()));
-        let (env, tokens) = (Env::for_tests(1), Arc::new(Mutex::new(Vec::new())));
+        let env = Env::for_tests(1);
+        let tokens = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&tokens);
         let routes = Router::new().fallback(move |headers: HeaderMap| {
             seen.lock().extend(headers.get("x-vault-token").cloned());
@@ -104,7 +105,8 @@ async fn a_redirect_to_the_active_server_is_followed_with_the_token() {
 
 #[test]
 fn a_redirect_never_leads_to_a_weaker_connection() {
-    let (tls, agent) = ("https://a.example.org/v1/x", "http://127.0.0.1:8100/v1/x");
+    let tls = "https://a.example.org/v1/x";
+    let agent = "http://127.0.0.1:8100/v1/x";
     for (from, location, expected) in [
         (tls, "https://b.example.org:8200/v1/x", Some("https://b.example.org:8200/v1/x")),
         (tls, "/v1/y", Some("https://a.example.org/v1/y")),

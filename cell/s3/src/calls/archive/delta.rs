@@ -112,7 +112,8 @@ impl Decoder {
         // The upload's share of memory depends on its decoded length, so a short upload must not have large frames.
         let literal_max = usize::try_from(self.bytes_left).unwrap_or(usize::MAX).min(LITERAL_BYTES_MAX);
         let header = Header::read(&start, literal_max + STEP_OVERHEAD_BYTES_MAX)?;
-        let (payload, mut sha256) = (self.read(header.payload_len).await?, self.sha256.take());
+        let payload = self.read(header.payload_len).await?;
+        let mut sha256 = self.sha256.take();
         self.meter.inflated(header.message_len.saturating_sub(header.payload_len) as u64).await;
         let decode = move || {
             if let Some((_, hash)) = &mut sha256 {

@@ -58,7 +58,8 @@ pub async fn find(cx: &mut Context) -> Result<Answer, Error> {
 }
 
 pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
-    let (writes, (PutObjects { objects }, request)) = (writes(cx)?, receive(cx).await?);
+    let writes = writes(cx)?;
+    let (PutObjects { objects }, request) = receive(cx).await?;
     begin(cx, objects.iter().map(|(key, _)| key))?;
     let results = batch::put(cx.cell(), &request.caller, &writes, objects).await?;
     let outcomes = outcomes(cx, results, None);
@@ -66,7 +67,8 @@ pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
 }
 
 pub async fn copy(cx: &mut Context) -> Result<Answer, Error> {
-    let (writes, (message, request)) = (writes(cx)?, receive::<CopyObjects>(cx).await?);
+    let writes = writes(cx)?;
+    let (message, request) = receive::<CopyObjects>(cx).await?;
     let keys = copy::keys(&message)?;
     begin(cx, keys.iter().map(|[_, to]| to))?;
     let copied = match copy::run(cx.cell(), &request.caller, &writes, keys, message.digest).await? {
@@ -128,7 +130,8 @@ struct Received {
 async fn receive<T: DeserializeOwned + Send + 'static>(cx: &mut Context) -> Result<(T, Received), Error> {
     // Taken first, so that policies do not look for tags in it.
     let body = std::mem::take(&mut cx.document);
-    let (caller, header) = (caller(cx)?, Header::read(&body, MESSAGE_BYTES_MAX)?);
+    let caller = caller(cx)?;
+    let header = Header::read(&body, MESSAGE_BYTES_MAX)?;
     cx.admitted.iter().for_each(|admitted| admitted.park());
     cx.meter()?.inflated(header.message_len.saturating_sub(body.len()) as u64).await;
     let memory = cx.cell().budgets.incoming.of(caller.account).take_up_to(2 * header.message_len as u64).await?;

@@ -185,7 +185,8 @@ impl Plan {
 
     /// The machines that have not joined, each with its number.
     pub fn missing(&self, hosts: &[Host]) -> Vec<(usize, Az, Roles)> {
-        let (mut left, mut missing): (Vec<&Host>, _) = (hosts.iter().collect(), Vec::new());
+        let mut left: Vec<&Host> = hosts.iter().collect();
+        let mut missing = Vec::new();
         for (number, (az, roles)) in (1..).zip(self.machines()) {
             match left.iter().position(|host| host.az == az && host.roles == roles) {
                 Some(at) => drop(left.swap_remove(at)),

@@ -65,8 +65,10 @@ pub struct Init {
 
 impl Init {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
-        let (home, wait) = (Home::new(&settings.data)?, self.wait);
-        let (known, saved) = (home.identity()?, Answers::read(&home.file(SAVED))?);
+        let home = Home::new(&settings.data)?;
+        let wait = self.wait;
+        let known = home.identity()?;
+        let saved = Answers::read(&home.file(SAVED))?;
         if let (Some(known), None) = (&known, &saved) {
             return Err(CliError::Refused(format!(
                 "this machine is host {} of an existing fleet; run `bulkhead init` only on the fleet's first host",
@@ -114,7 +116,9 @@ impl Init {
 
 /// Creates the fleet's secrets and the orders that make this host start the control plane.
 fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
-    let (clock, rng, tls) = (Clock::system(), Rng::from_os(), home.tls());
+    let clock = Clock::system();
+    let rng = Rng::from_os();
+    let tls = home.tls();
     let (_, key) = join::credentials(home, &plan.name)?;
     builds::install_own(home, program)?;
     let ca = authority::found(CA_DAYS, &clock)?;
@@ -144,7 +148,10 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
         nodes: Vec::new(),
     })?;
     replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
-    let (name, address, region, domains) = (plan.name.clone(), plan.address, plan.region.clone(), plan.domains.clone());
+    let name = plan.name.clone();
+    let address = plan.address;
+    let region = plan.region.clone();
+    let domains = plan.domains.clone();
     Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains, opens_endpoint: true })?)
 }
 
@@ -172,7 +179,8 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
     let waits_for = |all: &[Host]| {
         let missing: Vec<_> = plan.missing(all).iter().map(|(number, ..)| number.to_string()).collect();
         if !missing.is_empty() {
-            let (machines, numbers) = (count(missing.len(), "machine"), missing.join(", "));
+            let machines = count(missing.len(), "machine");
+            let numbers = missing.join(", ");
             return Some(format!("waiting for {machines} to join ({numbers}); rerun this command for new tokens"));
         }
         // The hosts restart their processes once they know all nodes of the control plane.

@@ -47,7 +47,8 @@ impl Purger {
     /// An account stays deleted, and can still be undeleted, while object lock protects any of its data or its cell does not answer. The lock was set after
     /// the account was deleted, before its cell knew that.
     pub(super) async fn begin_if_due(&self, account: AccountId) -> Result<(), DirectoryError> {
-        let (now, deletion) = (self.env.clock.now(), accounts::read::deletion(&self.directory.local_view(), account)?);
+        let now = self.env.clock.now();
+        let deletion = accounts::read::deletion(&self.directory.local_view(), account)?;
         if deletion.is_some_and(|deletion| deletion.until <= self.env.clock.wall()) {
             match self.is_locked(account).await {
                 Ok(false) => {

@@ -77,7 +77,8 @@ impl PerCell for Arc<Purger> {
                 accounts.insert(id);
             }
         }
-        let (view, mut due) = (self.directory.local_view(), BTreeMap::<_, Vec<_>>::new());
+        let view = self.directory.local_view();
+        let mut due = BTreeMap::<_, Vec<_>>::new();
         for id in accounts.into_iter().filter(|id| !self.paused.lock().contains_key(id)) {
             if let Some(record) = read::account(&view, id)? {
                 due.entry(record.cell).or_default().push(id);
@@ -89,7 +90,8 @@ impl PerCell for Arc<Purger> {
 
 impl Purger {
     pub fn new(directory: Directory, cells: Cells, env: Env) -> Arc<Self> {
-        let (client, deletions) = (cells.s3_client(), Mutex::new(Deletions::new()));
+        let client = cells.s3_client();
+        let deletions = Mutex::new(Deletions::new());
         Arc::new(Self { directory, cells, env, client, deletions, signers: Mutex::default(), paused: Mutex::default() })
     }
 
@@ -182,7 +184,8 @@ impl Purger {
 
     async fn note(&self, record: &Account, what: String) -> Result<(), DirectoryError> {
         if let Some(operation) = record.operation {
-            let (step, state) = (Some(what), OperationState::Running);
+            let step = Some(what);
+            let state = OperationState::Running;
             self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
         }
         Ok(())

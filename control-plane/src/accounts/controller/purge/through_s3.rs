@@ -39,7 +39,8 @@ impl Purger {
         for key in &record.keys {
             self.cells.delete_key(&record.cell, id, key).await?;
         }
-        let (key, secret) = (AccessKeyId::of_purge(id), secrets::secret(&self.env.rng));
+        let key = AccessKeyId::of_purge(id);
+        let secret = secrets::secret(&self.env.rng);
         let body = PutKey { secret_access_key: secret.clone() };
         self.cells.put_key(&record.cell, id, &key, &body).await?;
         let region = if home.region.is_empty() { "us-east-1" } else { home.region.as_str() };

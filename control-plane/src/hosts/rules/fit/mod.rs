@@ -84,8 +84,8 @@ struct Chosen<'h>(Vec<(&'h Machine, &'h Report)>);
 
 impl<'h> Chosen<'h> {
     fn among(hosts: &'h [Host], azs: &[Az], nodes_per_az: Option<u32>) -> Result<Self, String> {
-        let (fewest, mut most) =
-            (nodes_per_az.unwrap_or(1) as usize, nodes_per_az.unwrap_or(NODES_PER_AZ_MAX) as usize);
+        let fewest = nodes_per_az.unwrap_or(1) as usize;
+        let mut most = nodes_per_az.unwrap_or(NODES_PER_AZ_MAX) as usize;
         let mut by_az = Vec::new();
         for az in azs {
             let free = hosts.iter().filter(|host| host.az == *az && host.nodes.is_empty());
@@ -161,13 +161,15 @@ fn fit_sizes(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
 }
 
 fn fit_rates(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
-    let (small, nodes) = (blueprint.capacity.clone(), u64::from(blueprint.topology.nodes_per_az));
+    let small = blueprint.capacity.clone();
+    let nodes = u64::from(blueprint.topology.nodes_per_az);
     let by_cores = small.puts_per_second * chosen.least(|machine, _| machine.cores) / SMALL_CORES / SHARED_BY;
     let by_syncs = (chosen.least(|machine, _| machine.syncs_per_second) / 4).saturating_mul(disks.count.into());
     let written = disks.bytes_per_second * u64::from(disks.count) * nodes / 8;
     // Every node applies every write, so only the other rates grow with the nodes.
     let set = |blueprint: &mut Blueprint, puts: u64| {
-        let (capacity, puts) = (&mut blueprint.capacity, rounded(puts));
+        let capacity = &mut blueprint.capacity;
+        let puts = rounded(puts);
         let scaled = |rate: u64| rounded(rate * puts * nodes / small.puts_per_second);
         capacity.puts_per_second = puts;
         capacity.gets_per_second = scaled(small.gets_per_second);
@@ -179,7 +181,8 @@ fn fit_rates(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
 }
 
 fn fit_capacity(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
-    let (space, nodes) = (disks.bytes * u64::from(disks.count), u64::from(blueprint.topology.nodes_per_az));
+    let space = disks.bytes * u64::from(disks.count);
+    let nodes = u64::from(blueprint.topology.nodes_per_az);
     let memory = chosen.least(|machine, _| machine.memory_bytes);
     let shared = space / 100 * INDEX_PERCENT / blueprint.disks_limited_by_index();
     let shared = shared.min(disks.bytes).min(chosen.least(|_, report| planned(report)));
@@ -219,7 +222,8 @@ fn maximize(
     set: impl Fn(&mut Blueprint, u64),
     fits: impl Fn(&Blueprint) -> bool,
 ) {
-    let (mut low, mut high) = (1, most);
+    let mut low = 1;
+    let mut high = most;
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         set(blueprint, middle);

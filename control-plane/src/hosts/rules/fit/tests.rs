@@ -42,7 +42,8 @@ fn a_fitted_blueprint_is_feasible_on_its_hosts_whatever_their_shape() {
     for (cores, memory) in [(1, GIB), (8, 16 * GIB), (256, 2 * TIB)] {
         for first in [8 * GIB, TIB, 30 * TIB] {
             for further in [(0, 0, false), (1, 8 * GIB, false), (5, TIB, false), (1, TIB, true), (60, 25 * TIB, true)] {
-                let (hosts, shape) = (hosts(cores, memory, first, further), (cores, first, further));
+                let hosts = hosts(cores, memory, first, further);
+                let shape = (cores, first, further);
                 let fitted = propose("fit", &hosts, None).unwrap_or_else(|why| panic!("{shape:?}: {why}"));
                 assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
                 assert_eq!(lack(&hosts[0], &fitted), None, "{shape:?}");
@@ -67,7 +68,8 @@ fn a_fitted_blueprint_uses_all_disks_and_cores() {
 #[test]
 fn a_fitted_blueprint_uses_all_hosts_that_add_space() {
     let all = [hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)), dense(), dense(), dense()].concat();
-    let (nine, three) = (propose("fit", &all, None).expect("nine"), propose("fit", &all, Some(1)).expect("three"));
+    let nine = propose("fit", &all, None).expect("nine");
+    let three = propose("fit", &all, Some(1)).expect("three");
     assert_eq!((nine.nodes(), three.nodes(), nine.capacity.bytes / three.capacity.bytes), (9, 3, 3));
     assert!(propose("fit", &all, Some(5)).is_err_and(|why| why.contains("az-a has only 4 free hosts")));
 }
@@ -101,7 +103,8 @@ fn a_coded_blueprint_holds_more_and_needs_enough_disks_of_similar_size() {
     let coded = |hosts: &[Host]| propose_with("fit", hosts, None, Some(Scheme::FivePlusFour));
     let mut three_disks = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
     for hosts in [&dense(), &three_disks] {
-        let (fitted, replicated) = (coded(hosts).expect("feasible"), propose("fit", hosts, None).expect("feasible"));
+        let fitted = coded(hosts).expect("feasible");
+        let replicated = propose("fit", hosts, None).expect("feasible");
         assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
         assert_eq!(lack(&hosts[0], &fitted), None);
         assert!(fitted.capacity.bytes > replicated.capacity.bytes / 10 * 14, "{fitted:?}");

@@ -116,7 +116,8 @@ fn a_cell_that_holds_a_purged_account_does_not_bring_it_back() {
 
 #[test]
 fn what_comes_and_goes_during_the_comparison_is_no_difference() {
-    let (before, mut after) = (Fleet::with_cells(&["c1"], 10), Fleet::with_cells(&["c1"], 10).with_account(1));
+    let before = Fleet::with_cells(&["c1"], 10);
+    let mut after = Fleet::with_cells(&["c1"], 10).with_account(1);
     claim(&mut after, "a");
     let all = || Held { accounts: vec![held(1)], buckets: vec![bucket("a", 1, 5)] };
     assert_eq!(compared(&before, &all(), &after), Differences::default(), "created meanwhile");

@@ -69,7 +69,8 @@ fn purge(fleet: &mut Fleet, epoch: u64) {
 #[test]
 fn an_account_that_moved_to_a_lost_cell_keeps_its_copies_and_fails_over_above_any_epoch_of_that_cell() {
     let mut fleet = recovering().with_account(1);
-    let (kept, standby) = (copy(CopyKind::Move, 1, None), copy(CopyKind::Standby, 1, Some("c2")));
+    let kept = copy(CopyKind::Move, 1, None);
+    let standby = copy(CopyKind::Standby, 1, Some("c2"));
     settle(&mut fleet, &reports([("c1", report(None, kept)), ("c3", report(None, standby))]));
     assert_eq!((home(&fleet), counts(&fleet)), (Some((cell("c2"), 1)), vec![1, 1, 1]));
     assert_eq!(
@@ -178,7 +179,9 @@ fn the_copy_that_a_move_left_is_not_taken_for_current_once_it_is_known_to_be_sta
     let reports = reports([("c2", report(None, copy(CopyKind::Move, 1, None)))]);
     settle(&mut fleet, &reports);
     for state in [CopyState::Stale, CopyState::Unwanted] {
-        let (account, cell, began) = (account(1), cell("c2"), Epoch(1));
+        let account = account(1);
+        let cell = cell("c2");
+        let began = Epoch(1);
         fleet.ok(MoveCommand::NoteCopy { account, cell, began, state, trouble: None });
         settle(&mut fleet, &reports);
         assert_eq!(record(&fleet, "c2").state, CopyState::Stale);

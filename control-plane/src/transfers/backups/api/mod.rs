@@ -59,9 +59,12 @@ async fn progress(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Bac
 
 async fn show(State(cx): State<Context>) -> Reply<Backups> {
     let view = cx.directory.view().await?;
-    let (plan, all) = (read::backups::plan(&view)?, super::read::all(&view)?);
+    let plan = read::backups::plan(&view)?;
+    let all = super::read::all(&view)?;
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
-    let (target, scopes, last_good_drill) = (plan.target, plan.scopes, plan.last_good_drill);
+    let target = plan.target;
+    let scopes = plan.scopes;
+    let last_good_drill = plan.last_good_drill;
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
 }
 
@@ -92,7 +95,8 @@ async fn take_over(State(cx): State<Context>) -> Reply<Backups> {
 
 /// The accounts of a scope that can be backed up.
 async fn accounts_of(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
-    let (view, mut accounts) = (cx.directory.view().await?, Vec::new());
+    let view = cx.directory.view().await?;
+    let mut accounts = Vec::new();
     let cell = match scope {
         BackupScope::Account(id) => {
             return Ok(read::account(&view, *id)?.map(|_| vec![*id]).ok_or(Refusal::NoSuchAccount(*id))?);
@@ -167,7 +171,8 @@ async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<Stored
     let events = history::events(&cx.directory.view().await?, id)?;
     let Survey { stored, epoch, .. } = archive.survey(id, events).await?;
     let view = cx.directory.view().await?;
-    let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
+    let known = read::account(&view, id)?;
+    let lost = read::written_off(&view, id)?;
     // The directory also knows whether the account has been restored since its purge.
     let purged = match read::tombstones::account(&view, id)? {
         _ if read::tombstones::was_deleted_when_lost(&view, id)? => true,

@@ -73,7 +73,8 @@ enum Loss {
 
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.
 async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
-    let (now, target) = (cx.env.clock.now(), read::backups::plan(&cx.directory.local_view())?.target);
+    let now = cx.env.clock.now();
+    let target = read::backups::plan(&cx.directory.local_view())?.target;
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (loss, chunk) in unreadable_chunks(cx).await? {
@@ -96,7 +97,8 @@ async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>
 
 /// Asks only the cells whose summaries do not rule out lost chunks.
 async fn unreadable_chunks(cx: &Context) -> Result<Vec<(Loss, LostChunk)>, BackupError> {
-    let (cells, mut calls) = (cx.directory.local_cells()?, Vec::new());
+    let cells = cx.directory.local_cells()?;
+    let mut calls = Vec::new();
     for (id, record) in cells.iter() {
         let is_in_service = cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
         let nodes = if is_in_service {
@@ -213,7 +215,8 @@ impl Repair<'_> {
 
     /// Searches the newest chain first.
     async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
-        let (account, mut searched) = (self.link.account, Ok(()));
+        let account = self.link.account;
+        let mut searched = Ok(());
         for (name, _) in archive.chains(account).await?.into_iter().rev() {
             let chain = archive.handle(&Chain::load(archive, account, name).await?);
             let in_chain = async { archive.confirm(&self.search(None, Some(chain)).await?).await };
@@ -255,7 +258,9 @@ mod tests {
     }
 
     async fn check_confirmations(public_key: Option<PublicKey>) {
-        let (world, account_id, cell) = (World::start().await, AccountId::PROBE, "c1".parse().expect("a label"));
+        let world = World::start().await;
+        let account_id = AccountId::PROBE;
+        let cell = "c1".parse().expect("a label");
         world.cell.lock().public_key = public_key;
         let link = &world.cx.cells.link(&cell, account_id).await.expect("known").expect("running");
         let name = ChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };

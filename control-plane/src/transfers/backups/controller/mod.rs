@@ -58,7 +58,8 @@ impl Pool for Backups {
 
     fn due(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
         let view = cx.directory.local_view();
-        let (plan, now) = (read::backups::plan(&view)?, cx.env.clock.now());
+        let plan = read::backups::plan(&view)?;
+        let now = cx.env.clock.now();
         if plan.target.is_none() {
             return Ok(Vec::new());
         }
@@ -76,7 +77,8 @@ impl Pool for Backups {
     }
 
     fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
-        let (history, upkeep) = (Arc::clone(&self.history), Arc::clone(&self.upkeep));
+        let history = Arc::clone(&self.history);
+        let upkeep = Arc::clone(&self.upkeep);
         Box::pin(async move {
             match work {
                 Work::Backup(account) => back_up(&cx, account).boxed().await,
@@ -94,7 +96,8 @@ impl Pool for Backups {
 
 /// Selects work up to the concurrency limits.
 fn next(cx: &Context, begun: &BTreeSet<Work>, due: &mut DueBackups) -> Result<Vec<Work>, DirectoryError> {
-    let (workers, mut next) = (cx.dispatcher.workers().max(1), vec![Work::Upkeep]);
+    let workers = cx.dispatcher.workers().max(1);
+    let mut next = vec![Work::Upkeep];
     let room =
         (BACKUPS_AT_ONCE * workers).saturating_sub(begun.iter().filter(|work| matches!(work, Work::Backup(_))).count());
     let accounts = due.take(cx.env.clock.wall(), room, |account| begun.contains(&Work::Backup(account)));
@@ -121,8 +124,9 @@ fn admitted(mut waiting: Vec<(AccountId, &RestoreOutcome)>, running: usize, work
 
 async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
-    let (plan, record, known) =
-        (read::backups::plan(&view)?, super::read::backup(&view, account)?, read::account(&view, account)?);
+    let plan = read::backups::plan(&view)?;
+    let record = super::read::backup(&view, account)?;
+    let known = read::account(&view, account)?;
     drop(view);
     let began = cx.env.clock.wall();
     let Some((target, record)) = plan.target.clone().zip(record.filter(|record| due_at(plan.since, record) <= began))
@@ -187,7 +191,8 @@ async fn make(
     source: &Source,
     known: &Account,
 ) -> Result<BackupPoint, BackupError> {
-    let (account, regions) = (source.link.account, &known.regions);
+    let account = source.link.account;
+    let regions = &known.regions;
     if let Some(region) = target.region.as_ref().filter(|region| !regions.contains(region)) {
         let all = regions.iter().chain([region]).cloned().collect::<Vec<_>>().join(" ");
         return Err(BackupError::Refused(format!(
@@ -230,7 +235,8 @@ mod tests {
 
     #[test]
     fn neither_running_nor_stuck_restores_delay_a_cancellation() {
-        let (new, why) = (RestoreOutcome::default(), Some("why".to_owned()));
+        let new = RestoreOutcome::default();
+        let why = Some("why".to_owned());
         let stuck = RestoreOutcome { trouble: why.clone(), ..new.clone() };
         let cancelled = RestoreOutcome { failed: why, ..new.clone() };
         let waiting = vec![(account(1), &stuck), (account(2), &new), (account(3), &cancelled)];

@@ -64,8 +64,8 @@ const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 /// Tries once. A restore that has not ended is tried again.
 pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let Some(record) = read::backups::restoring(&cx.directory.view().await?, account)? else { return Ok(()) };
-    let (began, mut outcome) =
-        (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
+    let began = record.restore.began;
+    let mut outcome = RestoreOutcome { trouble: None, ..record.restore.outcome.clone() };
     let note = |outcome, ends| propose(cx, BackupCommand::NoteRestore { account, began, outcome, ends });
     match attempt(cx, &record, &mut outcome).await {
         Ok(()) => {
@@ -113,7 +113,8 @@ async fn unless_cancelled<T>(
 
 async fn attempt(cx: &Context, record: &RestoreRecord, outcome: &mut RestoreOutcome) -> Result<(), BackupError> {
     let RestoreRecord { restore, copy, .. } = record;
-    let (account, has_failed) = (restore.account_id, outcome.failed.is_some());
+    let account = restore.account_id;
+    let has_failed = outcome.failed.is_some();
     let cell = match copy {
         Some((cell, _)) => Some(cell.clone()),
         None if has_failed => None,
@@ -176,7 +177,8 @@ async fn read_backup(
     link: &Link,
     outcome: &mut RestoreOutcome,
 ) -> Result<(Chain, Vec<String>), BackupError> {
-    let (account, is_drill) = (restore.account_id, matches!(restore.what, Restored::Drill { .. }));
+    let account = restore.account_id;
+    let is_drill = matches!(restore.what, Restored::Drill { .. });
     let mut archive = open(cx).await?;
     let chain = archive.chain(account, &restore.point).await?;
     let mut transfer = Transfer { cx, restore, archive: &archive, has_found_damage: false };
@@ -264,7 +266,8 @@ impl Transfer<'_> {
         loop {
             let task =
                 |chain, secrets| RestoreAccount { chain, secrets, began, outcome: outcome.clone(), skip, is_drill };
-            let (chain, access) = (self.archive.handle(chain), access(link, Grant::Restore { began }));
+            let chain = self.archive.handle(chain);
+            let access = access(link, Grant::Restore { began });
             let job = jobs::with_secrets(self.cx, (self.archive, chain), access, task).await?;
             skip = self.follow(job, outcome).await?;
             if skip.is_none() {
@@ -299,7 +302,8 @@ impl Transfer<'_> {
     }
 
     async fn note(&self, outcome: RestoreOutcome) -> Result<(), BackupError> {
-        let (account, began) = (self.restore.account_id, self.restore.began);
+        let account = self.restore.account_id;
+        let began = self.restore.began;
         Ok(propose(self.cx, BackupCommand::NoteRestore { account, began, outcome, ends: false }).await?)
     }
 }
@@ -338,9 +342,12 @@ async fn compare(
 ) -> Result<Vec<String>, BackupError> {
     let stored = chain.summaries.last().and_then(|(last, _)| last.point.as_ref());
     let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.proof;
-    let (copy, status): (Proof, _) = (link.call(&Call::Prove).await?, link.status().await?);
-    (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
-    let (view, mut taken) = (cx.directory.view().await?, Vec::new());
+    let copy: Proof = link.call(&Call::Prove).await?;
+    let status = link.status().await?;
+    outcome.objects = status.objects;
+    outcome.bytes = status.bytes;
+    let view = cx.directory.view().await?;
+    let mut taken = Vec::new();
     for name in stored.buckets.keys() {
         taken.extend(read::bucket(&view, name)?.filter(|known| known.account != link.account).map(|_| name.clone()));
     }
@@ -359,7 +366,8 @@ async fn compare(
     }
     if differing.is_empty() {
         // The damaged objects had been replaced or deleted by the time of the backup.
-        (outcome.left_out, outcome.named) = (0, Vec::new());
+        outcome.left_out = 0;
+        outcome.named = Vec::new();
     }
     Ok(taken)
 }
@@ -400,7 +408,8 @@ async fn activate(
     taken: Vec<String>,
 ) -> Result<(), BackupError> {
     let held: Holdings = link.call(&Call::Holdings).await?;
-    let (view, email) = (cx.directory.view().await?, &held.account.email);
+    let view = cx.directory.view().await?;
+    let email = &held.account.email;
     // A drain waits for restores, but may have finished just before this one was recorded.
     if !read::cell(&view, &link.cell)?.is_some_and(|record| cell::is_routed(&record.state)) {
         return Err(BackupError::Refused(format!("cell {} is out of service; run the restore again", link.cell)));
@@ -408,7 +417,8 @@ async fn activate(
     if let Some(other) = read::email(&view, &unique_email(email))? {
         return Err(BackupError::Refused(format!("the email address {email} now belongs to account {other}")));
     }
-    let (claims, mut keys) = (read::meta(&view)?.last_claim, Vec::new());
+    let claims = read::meta(&view)?.last_claim;
+    let mut keys = Vec::new();
     for key in held.account.keys {
         if read::key(&view, &key)?.is_some() || read::tombstones::is_key_deleted(&view, link.account, &key)? {
             keys.push(key);
@@ -429,7 +439,8 @@ async fn adopt(
     last: Option<&Summary>,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
-    let (account, held): (_, Holdings) = (link.account, link.call(&Call::Holdings).await?);
+    let account = link.account;
+    let held: Holdings = link.call(&Call::Holdings).await?;
     link.call::<()>(&Call::Unfollow { follower: FOLLOWER.into() }).await?;
     let accounts = vec![adopted(&held.account, held.account.keys.clone())];
     cx.directory.propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: link.cell.clone(), accounts })).await?;
@@ -450,8 +461,10 @@ async fn adopt(
     regions.extend(here.filter(|here| !regions.contains(here)));
     standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
     deliver(&cx.directory, &cx.cells, account, None).await?;
-    let (view, status) = (cx.directory.view().await?, link.status().await?);
-    (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
+    let view = cx.directory.view().await?;
+    let status = link.status().await?;
+    outcome.objects = status.objects;
+    outcome.bytes = status.bytes;
     let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());
     for name in names {
         if read::bucket(&view, name)?.is_some_and(|known| known.account != account) {

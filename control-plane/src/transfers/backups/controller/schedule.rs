@@ -135,10 +135,13 @@ impl Upkeep {
         if scopes.is_empty() {
             return Ok(Vec::new());
         }
-        let (view, mut new, mut is_any_stopping) = (directory.local_view(), Vec::new(), false);
+        let view = directory.local_view();
+        let mut new = Vec::new();
+        let mut is_any_stopping = false;
         self.accounts.update(directory, |change| {
             let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
-            let (id, account): (_, Account) = (read::account_key(key)?, format::decode(value)?);
+            let id = read::account_key(key)?;
+            let account: Account = format::decode(value)?;
             let is_wanted =
                 scopes.contains(&BackupScope::All) || scopes.contains(&BackupScope::Cell(account.cell.clone()));
             if is_wanted && cannot_move(&account).is_none() {
@@ -193,7 +196,8 @@ mod tests {
 
     #[tokio::test]
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
-        let (world, mut upkeep) = (World::start().await, Upkeep::default());
+        let world = World::start().await;
+        let mut upkeep = Upkeep::default();
         let mut new = |scope| upkeep.new_accounts(&world.cx.directory, &[scope]).expect("readable");
         let first = create(&world, "ada").await;
         assert_eq!(new(BackupScope::Cell("c2".parse().expect("a label"))), []);
@@ -204,8 +208,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_backup_is_taken_once_a_round_while_its_record_is_due() {
-        let (world, mut due) = (World::start().await, DueBackups::default());
-        let (account, now) = (create(&world, "ada").await, world.cx.env.clock.wall().plus(DUE_LOOK));
+        let world = World::start().await;
+        let mut due = DueBackups::default();
+        let account = create(&world, "ada").await;
+        let now = world.cx.env.clock.wall().plus(DUE_LOOK);
         let take = |due: &mut DueBackups, now| {
             due.update(&world.cx.directory, Timestamp(0)).expect("readable");
             due.take(now, 2, |_| false)
@@ -217,7 +223,8 @@ mod tests {
         assert_eq!(take(&mut due, now), [account]);
 
         let record = backups::read::backup(&world.cx.directory.local_view(), account).expect("readable");
-        let (seen, next) = (record.expect("started").backup.due, now.plus(days(1)));
+        let seen = record.expect("started").backup.due;
+        let next = now.plus(days(1));
         world.propose(BackupCommand::NoteBackup { account, seen, ended: Err("why".into()), next }).await;
         due.begin_round();
         assert_eq!([take(&mut due, now), take(&mut due, next)], [vec![], vec![account]]);

@@ -87,7 +87,8 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
             Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
         }
     };
-    let (began, outcome) = (cx.env.clock.wall(), RestoreOutcome::default());
+    let began = cx.env.clock.wall();
+    let outcome = RestoreOutcome::default();
     let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
     let command = if keep_locks {
         BackupCommand::BeginRestoreWithLocks(restore)
@@ -107,7 +108,8 @@ fn latest(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint
 /// The last backup that this fleet has written to its present target.
 async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, Failure> {
     let view = cx.directory.view().await?;
-    let (since, record) = (read::backups::plan(&view)?.since, super::read::backup(&view, id)?);
+    let since = read::backups::plan(&view)?.since;
+    let record = super::read::backup(&view, id)?;
     Ok(record.and_then(|record| record.backup.last).filter(|last| last.at >= since))
 }
 
@@ -150,8 +152,10 @@ async fn choose(
     named: Option<CellId>,
     regions: &[String],
 ) -> Result<(CellId, Epoch), Failure> {
-    let (view, own) = (cx.directory.view().await?, cx.provisioner.region());
-    let (all, home) = (read::cells(&view)?, read::account(&view, id)?.map(|known| known.cell));
+    let view = cx.directory.view().await?;
+    let own = cx.provisioner.region();
+    let all = read::cells(&view)?;
+    let home = read::account(&view, id)?.map(|known| known.cell);
     if let Some(named) = named.as_ref().filter(|named| all.iter().all(|(cell, _)| cell != *named)) {
         return Err(Refusal::NoSuchCell(named.clone()).into());
     }
@@ -160,11 +164,13 @@ async fn choose(
     let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
     let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
     let running = read::backups::all_restoring(&view)?;
-    let (mut open, mut left_out) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut left_out = Vec::new();
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
     {
-        let (region, mut load) = (record.region(own), record.load(cx.watch.figures(cell, record)));
+        let region = record.region(own);
+        let mut load = record.load(cx.watch.figures(cell, record));
         load.used = load.used.zip(expected(&running, cell), u64::saturating_add);
         // The account's original regions may no longer exist, so an explicitly requested cell overrides them.
         let is_own = regions.iter().any(|one| one == region)
@@ -206,8 +212,8 @@ async fn choose(
 fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
     let here = running.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
     here.fold(Figures::default(), |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
-        let (bytes, objects) =
-            (point.bytes.saturating_sub(outcome.bytes), point.objects.saturating_sub(outcome.objects));
+        let bytes = point.bytes.saturating_sub(outcome.bytes);
+        let objects = point.objects.saturating_sub(outcome.objects);
         sum.zip(Figures { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
     })
 }
@@ -237,7 +243,8 @@ mod tests {
     #[test]
     fn a_late_backup_in_a_replaced_chain_is_not_the_latest() {
         let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, index, at)| {
-            let (at, cell) = (Timestamp(at), "c1".parse().expect("a label"));
+            let at = Timestamp(at);
+            let cell = "c1".parse().expect("a label");
             BackupPoint { at, chain: chain.into(), index, cell, objects: 0, bytes: 0, written: 0 }
         });
         assert_eq!(latest(points.to_vec(), None).as_ref(), points.last());

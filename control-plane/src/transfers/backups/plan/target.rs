@@ -56,7 +56,8 @@ pub async fn current(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>
 /// [`BackupError::ReadOnly`] if the target belongs to another fleet.
 pub async fn claim(cx: &Context, archive: &mut Archive) -> Result<(), BackupError> {
     let view = cx.directory.view().await?;
-    let (fleet, since) = (fleet(&view)?, read::backups::plan(&view)?.since);
+    let fleet = fleet(&view)?;
+    let since = read::backups::plan(&view)?.since;
     drop(view);
     let has_backups = || {
         let all = crate::transfers::backups::read::all(&cx.directory.local_view())?;

@@ -29,7 +29,8 @@ use bulkhead_replica::Reader;
 /// Has a copy serve a written-off account. Returns `None` for any other account.
 pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
-    let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
+    let home = read::account(&view, id)?.map(|known| known.cell);
+    let copies = read::moves::copies(&view, id)?;
     // A cell may keep an account that was purged, or whose write-off the directory has forgotten. The first attempt may
     // have got as far as serving it.
     let is_purged = read::tombstones::purged(&view, id)?.is_some();
@@ -104,7 +105,8 @@ fn check(view: &dyn Reader, id: AccountId, from: &CellId, is_purged: bool) -> Re
 }
 
 async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
-    let (id, failed) = (link.account, |why| refused(link.account, why));
+    let id = link.account;
+    let failed = |why| refused(link.account, why);
     let (Presence::Copy { began } | Presence::Fenced { epoch: began }) = link.status().await.map_err(failed)?.presence
     else {
         return Err(refused(id, "the copy changed during the failover; try again"));
@@ -143,7 +145,8 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
 }
 
 async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {
-    let (account, cell) = (link.account, link.cell.clone());
+    let account = link.account;
+    let cell = link.cell.clone();
     let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
     names::adopt(cx, &cell, &held).await?;
     if read::account(&cx.directory.view().await?, account)?.is_none() {

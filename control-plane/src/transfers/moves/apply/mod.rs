@@ -170,7 +170,8 @@ pub fn enter(
     record: MoveRecord,
     keep: Duration,
 ) -> Result<(), StoreError> {
-    let (state @ Move { from, to, .. }, room) = (&record.state, record.room);
+    let state @ Move { from, to, .. } = &record.state;
+    let room = record.room;
     match &state.step {
         Step::Copying | Step::Fencing | Step::Resuming { .. } => {}
         Step::Switched { .. } => {
@@ -183,7 +184,8 @@ pub fn enter(
             stop_following(set, id)?;
         }
         Step::Done { .. } => {
-            let (began, until) = (state.epoch, set.time().plus(keep));
+            let began = state.epoch;
+            let until = set.time().plus(keep);
             let copy = match record.purpose {
                 Purpose::Move => CopyRecord { began, until, state: CopyState::Following, trouble: None, standby: None },
                 Purpose::Switchover => CopyRecord::of_standby(began, Phase::Copying, None),

@@ -19,7 +19,9 @@ pub fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).and_cells(&["small"], 1).with_account(1);
     fleet.who = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
-        let (blueprint_hash, build, digest) = ("h1".into(), "1".into(), "d".into());
+        let blueprint_hash = "h1".into();
+        let build = "1".into();
+        let digest = "d".into();
         let certified = Certified { blueprint_hash, build, digest, issued: Timestamp(0), expires: Timestamp(1 << 40) };
         fleet.ok(Command::CertifyCell { cell: cell(name), certified, document: "{}".into() });
     }
@@ -143,7 +145,8 @@ fn a_drain_ends_when_the_last_copy_is_gone() {
 }
 
 fn draining_during_a_restore() -> Fleet {
-    let (mut fleet, at) = (fleet(), Timestamp(1));
+    let mut fleet = fleet();
+    let at = Timestamp(1);
     let restore = BackupRestore {
         account_id: account(2),
         point: BackupPoint { at, chain: "c".into(), index: 0, cell: cell("c1"), objects: 0, bytes: 0, written: 0 },

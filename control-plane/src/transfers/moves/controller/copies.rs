@@ -138,7 +138,9 @@ struct Keeper<'a> {
 
 impl Keeper<'_> {
     async fn step(&mut self, seen: &Seen) -> Result<Result<(), Failure>, CellError> {
-        let (cx, account, began) = (self.cx, self.account, seen.record.began);
+        let cx = self.cx;
+        let account = self.account;
+        let began = seen.record.began;
         let copy = cx.cells.link(self.cell, account).await?;
         let home = match &seen.home {
             Some(home) => cx.cells.link(home, account).await?,
@@ -194,7 +196,9 @@ impl Keeper<'_> {
     }
 
     async fn start(&mut self, seen: &Seen, (home, copy): (&Link, &Link)) -> Result<Result<(), Failure>, CellError> {
-        let (cx, account, began) = (self.cx, self.account, seen.record.began);
+        let cx = self.cx;
+        let account = self.account;
+        let began = seen.record.began;
         let task = match Series::begin(copy, began).await {
             Ok(series) => UpdateKeptCopy { series },
             Err(failure) => return Ok(Err(failure)),
@@ -212,10 +216,13 @@ impl Keeper<'_> {
         home: Option<&Link>,
         copy: Option<(&Link, DiscardProof)>,
     ) -> Result<Result<(), Failure>, CellError> {
-        let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
+        let account = self.account;
+        let cell = self.cell.clone();
+        let began = seen.record.began;
         self.job = None;
         // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
-        let (state, trouble) = (CopyState::Unwanted, seen.record.trouble.clone());
+        let state = CopyState::Unwanted;
+        let trouble = seen.record.trouble.clone();
         propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
         let now = read::moves::copy(&self.cx.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
         if now.is_none_or(|now| now.began != began) {

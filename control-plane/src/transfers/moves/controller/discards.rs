@@ -81,7 +81,8 @@ impl<'a> Prover<'a> {
 
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
-        let (cx, account) = (self.cx, copy.account);
+        let cx = self.cx;
+        let account = copy.account;
         let presence = match copy.status().await {
             Ok(status) => status.presence,
             Err(failure) => return Ok(Err(failure)),

@@ -112,7 +112,8 @@ impl DueCopies {
             }
             Ok(())
         })?;
-        let (view, mut due) = (cx.directory.local_view(), Vec::new());
+        let view = cx.directory.local_view();
+        let mut due = Vec::new();
         for id in candidates.iter().filter(|id| !is_running((*id).clone())) {
             due.extend(read::moves::copy(&view, id.0, &id.1)?.map(|record| (id.clone(), record)));
         }
@@ -122,7 +123,8 @@ impl DueCopies {
 
     /// Makes the copy a candidate again when its future ends.
     pub fn run<T>(&self, id: CopyId, work: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
-        let (candidates, work) = (Arc::clone(&self.candidates), Box::pin(work));
+        let candidates = Arc::clone(&self.candidates);
+        let work = Box::pin(work);
         Box::pin(async move {
             let ended = work.await;
             candidates.lock().insert(id);

@@ -103,11 +103,13 @@ async fn drive(cx: &Context, account: AccountId, transfer_standbys: TransferStan
     let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
     let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
     let first = addresses()?;
-    let (source, target) = (cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?);
+    let source = cx.cells.link(&from, account).await?;
+    let target = cx.cells.link(&to, account).await?;
     let mut mover =
         Mover::new(source, target, pace(cx), Box::new(MoveWorkers { cx: cx.clone(), account, transfer_standbys }));
     let mut watch = cx.directory.watch(account);
-    let (directory, mut failures) = (MoveDirectory { cx, account }, Failures::default());
+    let directory = MoveDirectory { cx, account };
+    let mut failures = Failures::default();
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {

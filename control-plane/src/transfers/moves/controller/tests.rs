@@ -48,7 +48,8 @@ fn ok(answer: impl serde::Serialize) -> Bytes {
 
 /// Answers for both cells.
 fn with_incomplete_undo_log(call: &Call) -> Bytes {
-    let (presence, position) = (Presence::Copy { began: Epoch(1) }, Bytes::new());
+    let presence = Presence::Copy { began: Epoch(1) };
+    let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
         ok(UndoStatus { is_supported: true, has_records: true, position })
     } else if let Call::Undo(UndoCall::IsComplete { .. }) = call {
@@ -74,8 +75,8 @@ fn with_incomplete_undo_log(call: &Call) -> Bytes {
 async fn cut_over(script: fn(&Call) -> Bytes, stage: Stage, retreats: u64) -> Step {
     let world = World::start().await;
     world.cell.lock().transfers = Some(script);
-    let (cell, account): (CellId, _) =
-        ("c1".parse().expect("a label"), AccountId::new(AccountId::FIRST).expect("in range"));
+    let cell: CellId = "c1".parse().expect("a label");
+    let account = AccountId::new(AccountId::FIRST).expect("in range");
     let link = world.cx.cells.link(&cell, account).await.expect("known");
     let now =
         Move { epoch: Epoch(1 + 2 * retreats), step: Step::Fencing, ..Move::new(cell.clone(), cell, Epoch(1), None) };

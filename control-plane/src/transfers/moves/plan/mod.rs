@@ -89,7 +89,8 @@ pub async fn plan_in(
 ) -> Result<Plan, Failure> {
     cx.relies_on_directory().await?;
     let view = cx.directory.view().await?;
-    let (account, known) = (read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?, read::cells(&view)?);
+    let account = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
+    let known = read::cells(&view)?;
     let refused = |why| Failure::from(Refusal::CannotMove { account: id, why });
     if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
         return Err(Refusal::NoSuchCell(to.clone()).into());
@@ -103,7 +104,8 @@ pub async fn plan_in(
     let uses_queues = cx.cells.messages(&account.cell, id).await.map_err(|error| refused(error.to_string()))?.is_some();
     let room = rules::room(&account, holds(&source));
     let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
-    let (mut open, mut left_out) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut left_out = Vec::new();
     let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(cx.provisioner.region())));
     for (cell, record) in
         wanted.filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
@@ -232,12 +234,13 @@ pub async fn proposals(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError
     };
     let asked =
         join_all(known.iter().filter(is_large).map(|one| async move { (one, cx.cells.largest(&one.0).await) })).await;
-    let (view, mut proposed) = (cx.directory.local_view(), Vec::new());
+    let view = cx.directory.local_view();
+    let mut proposed = Vec::new();
     for (source, largest) in asked {
         let largest = largest.inspect_err(|error| tracing::info!(%error, "could not list a cell's largest accounts"));
         'accounts: for large in largest.unwrap_or_default() {
-            let (id, holds) =
-                (large.account, Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() });
+            let id = large.account;
+            let holds = Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() };
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
             if read::moves::running(&view, id)?.is_some() || rules::cannot_move(&account).is_some() {
                 continue;
@@ -305,7 +308,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_account_with_queues_cannot_move_to_a_cell_before_format_14() {
-        let (world, cell) = (World::start().await, "c1".parse().expect("a label"));
+        let world = World::start().await;
+        let cell = "c1".parse().expect("a label");
         for (format, uses_queues, is_refused) in [(13, true, true), (13, false, false), (14, true, false)] {
             world.cell.lock().format = Some(format);
             let why = target_status(&world.cx, &cell, AccountId::PROBE, uses_queues).await.err().unwrap_or_default();

@@ -48,7 +48,8 @@ pub async fn release(
     }
     for (cell, copy) in copies {
         lost_changes::dismiss_if_reported(cx, account, cell).await?;
-        let (state, began) = (CopyState::Unwanted, copy.began);
+        let state = CopyState::Unwanted;
+        let began = copy.began;
         let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
         cx.directory.propose(note).await?;
         if force {

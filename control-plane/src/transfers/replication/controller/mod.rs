@@ -43,7 +43,8 @@ struct Replicators {
 }
 
 pub fn start(cx: &Context) {
-    let (stalls, buckets) = (Stalls::default(), Tracker::new(keys::BUCKETS, ""));
+    let stalls = Stalls::default();
+    let buckets = Tracker::new(keys::BUCKETS, "");
     cx.control(RecordStalls { cx: cx.clone(), stalls: stalls.clone(), term_began: cx.env.clock.now() });
     cx.control_pool(Replicators { stalls, buckets, buckets_changed: watch::Sender::new(()) });
 }
@@ -64,7 +65,8 @@ impl Pool for Replicators {
     }
 
     fn worker(&self, cx: Context, work: CellId) -> BoxFuture<'static, Result<(), CellError>> {
-        let (stalls, buckets_changed) = (self.stalls.clone(), self.buckets_changed.subscribe());
+        let stalls = self.stalls.clone();
+        let buckets_changed = self.buckets_changed.subscribe();
         Box::pin(async move {
             one_cell(&cx, &work, &stalls, buckets_changed).boxed().await?;
             tokio::time::sleep(QUEUES_LOOK).await;
@@ -82,8 +84,8 @@ async fn one_cell(
 ) -> Result<(), CellError> {
     let nodes = cx.cells.addresses(id)?;
     let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
-    let (mut begun, mut running) =
-        (BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new(), FuturesUnordered::new());
+    let mut begun = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
+    let mut running = FuturesUnordered::new();
     let mut revision = replication::revision(&Sources::new());
     let mut next = changed_sources(cx, &cell, revision).boxed();
     while cx.cells.addresses(id)? == nodes {
@@ -131,7 +133,8 @@ async fn one_account(
     listed: BTreeSet<String>,
     mut buckets_changed: watch::Receiver<()>,
 ) {
-    let (health, mut buckets) = (stalls.of(cx, account, cell), listed.clone());
+    let health = stalls.of(cx, account, cell);
+    let mut buckets = listed.clone();
     loop {
         let attempt = async {
             // A leader without a quorum could not replace the job that it revokes.
@@ -243,7 +246,8 @@ async fn supervise(
     let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
     let left_out = unreachable(cx, source, &cells).await;
     let (accesses, task) = plan::job(source, destinations, &left_out);
-    let (mut job, mut counted) = (cx.dispatcher.job(source.account, accesses, task), Replicated::default());
+    let mut job = cx.dispatcher.job(source.account, accesses, task);
+    let mut counted = Replicated::default();
     let left_out: BTreeSet<_> = left_out.into_keys().collect();
     let mut has_returned = Box::pin(async {
         loop {

@@ -66,12 +66,14 @@ pub struct RecordStalls {
 impl RecordStalls {
     /// The new record, if it differs from the directory's.
     fn changed(&self) -> Result<Option<StalledReplication>, DirectoryError> {
-        let (view, now) = (self.cx.directory.local_view(), self.cx.env.clock.now());
+        let view = self.cx.directory.local_view();
+        let now = self.cx.env.clock.now();
         // A new leader keeps the previous record until its own jobs have had time to fail.
         if now < self.term_began + DOWN_AFTER + TROUBLE_AFTER + QUEUES_LOOK {
             return Ok(None);
         }
-        let (stalls, mut stalled) = (self.stalls.0.lock(), StalledReplication::default());
+        let stalls = self.stalls.0.lock();
+        let mut stalled = StalledReplication::default();
         for ((account, cell), stall) in stalls.iter().filter(|(_, stall)| now >= stall.since + TROUBLE_AFTER) {
             // A cell that is down keeps its job after the account has failed over.
             if read::account(&view, *account)?.is_none_or(|known| known.cell == *cell) {

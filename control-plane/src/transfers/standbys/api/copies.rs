@@ -86,7 +86,8 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
 pub(crate) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
-    let (account, to) = (link.account, link.cell.clone());
+    let account = link.account;
+    let to = link.cell.clone();
     if is_stale && is_served(cx, home, account).await {
         let why = format!(
             "cell {home} still serves the account, and the copy in cell {to} is out of date; to move without \

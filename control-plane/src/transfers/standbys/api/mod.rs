@@ -83,8 +83,8 @@ async fn set_regions(
     }
     let cells = read::cells(&view)?;
     let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(cx.provisioner.region()) == *region);
-    let (record, target) =
-        (known(&view, account)?, read::backups::plan(&view)?.target.and_then(|target| target.region));
+    let record = known(&view, account)?;
+    let target = read::backups::plan(&view)?.target.and_then(|target| target.region);
     let is_known =
         |region: &&String| has_cells(region) || record.regions.contains(region) || target.as_ref() == Some(region);
     if let Some(region) = wanted.regions.iter().find(|region| !is_known(region)) {
@@ -128,10 +128,8 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Bod
         written_off::add_standby(&cx, id, wanted.cell).boxed().await?;
         return standbys_of(&cx, id).await;
     };
-    let (home, of_cell) = (
-        region_of(&cx, &view, &record.cell)?,
-        wanted.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?,
-    );
+    let home = region_of(&cx, &view, &record.cell)?;
+    let of_cell = wanted.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?;
     let region = match (wanted.region, of_cell, &wanted.cell) {
         (_, Some(region), Some(cell)) if region.is_empty() => return Err(Refusal::NoSuchCell(cell.clone()).into()),
         (Some(named), Some(region), _) if named != region => {
@@ -167,7 +165,9 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Bod
                     .map_err(|why| refused(why.to_string()))?;
             }
         }
-        let (holds, cell, seen) = (moves::plan::holds(&plan.source), plan.to, plan.seen);
+        let holds = moves::plan::holds(&plan.source);
+        let cell = plan.to;
+        let seen = plan.seen;
         let command = if cx.directory.replica().version() < V12 {
             StandbyCommand::AddStandby { account: id, cell, seen, holds }
         } else if super::read::count(&cx.directory.local_view())? < STANDBYS_MAX {
@@ -210,7 +210,8 @@ async fn standbys_of(cx: &Context, id: AccountId) -> Reply<Vec<Standby>> {
 
 /// Returns the standbys among these copies, with their lag if both cells respond in time.
 async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
-    let (view, mut all) = (cx.directory.local_view(), Vec::new());
+    let view = cx.directory.local_view();
+    let mut all = Vec::new();
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
         let state = match copy.phase() {
             Some(Phase::Deposed) => StandbyState::Deposed,
@@ -218,8 +219,10 @@ async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> 
             Some(Phase::Following) => StandbyState::Following,
             None => StandbyState::Deleting,
         };
-        let (home, region) = (read::account(&view, account_id)?.map(|known| known.cell), region_of(cx, &view, &cell)?);
-        let (in_sync, why) = (copy.standby.and_then(|standby| standby.in_sync), copy.trouble);
+        let home = read::account(&view, account_id)?.map(|known| known.cell);
+        let region = region_of(cx, &view, &cell)?;
+        let in_sync = copy.standby.and_then(|standby| standby.in_sync);
+        let why = copy.trouble;
         all.push(Standby { account_id, home, cell, region, state, lag_changes: None, lag_ms: None, in_sync, why });
     }
     drop(view);
@@ -332,7 +335,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failover_leaves_changes_behind_only_when_the_cell_was_seen_down_for_a_while() {
-        let (clock, second) = (Clock::system(), Duration::from_secs(1));
+        let clock = Clock::system();
+        let second = Duration::from_secs(1);
         for (what, is_seen_down, answers_after, expected) in [
             ("it answers", false, Duration::ZERO, Ok(false)),
             ("a few calls fail", false, second, Ok(false)),

@@ -104,7 +104,8 @@ pub async fn merge(
 pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> Reply<Abandoned> {
     cx.relies_on_directory().await?;
     let home = home(&cx, account).await?;
-    let (account, mut versions) = (home.account, Vec::new());
+    let account = home.account;
+    let mut versions = Vec::new();
     let deposed = awaited(&cx.directory.view().await?, account)?;
     // With any other reason, some versions can still be copied.
     let has_failed = |one: &AwaitedCell| one.why.as_deref().is_some_and(error_text::has_uncopyable_writes);

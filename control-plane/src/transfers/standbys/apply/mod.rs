@@ -214,7 +214,8 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     if account.cell == to {
         return Ok(Done::Ok);
     }
-    let (copy, running) = (read::moves::copy(set.view, id, &to)?, read::moves::running(set.view, id)?);
+    let copy = read::moves::copy(set.view, id, &to)?;
+    let running = read::moves::running(set.view, id)?;
     let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
     let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
     // The unsent changes of a deposed cell are listed after it is fenced.
@@ -240,7 +241,8 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
         let other = MoveRecord { state: Move { keeps: None, ..other.state.clone() }, ..other.clone() };
         moves::apply::leave_target(set, (id, Some(&account)), &other)?;
     }
-    let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
+    let from = account.cell.clone();
+    let epoch = running.as_ref().map_or(account.epoch, |record| record.state.epoch);
 
     let epoch = read::hold(set.view)?.map_or(epoch, |_| epoch_on_hold(set, epoch));
     let step = Step::Switched { claims: set.meta.last_claim };

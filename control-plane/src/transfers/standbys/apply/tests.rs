@@ -23,7 +23,9 @@ fn phase(fleet: &Fleet, name: &str) -> Option<Phase> {
 }
 
 fn note(fleet: &mut Fleet, name: &str, seen: (u64, Phase), to: Phase) {
-    let (account, cell, seen) = (account(1), cell(name), (Epoch(seen.0), seen.1));
+    let account = account(1);
+    let cell = cell(name);
+    let seen = (Epoch(seen.0), seen.1);
     fleet.ok(StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble: None });
 }
 
@@ -33,7 +35,8 @@ fn fail_over(fleet: &mut Fleet, to: &str) -> Outcome {
 
 /// Account 1 is in c1, and has a standby in c2.
 fn with_standby() -> Fleet {
-    let (mut fleet, none) = (fleet(), Figures::default());
+    let mut fleet = fleet();
+    let none = Figures::default();
     fleet.ok(StandbyCommand::AddStandby { account: account(1), cell: cell("c2"), seen: none, holds: none });
     note(&mut fleet, "c2", (1, Phase::Clearing), Phase::Copying);
     assert!(fail_over(&mut fleet, "c2").is_err(), "it is not complete yet");
@@ -143,7 +146,8 @@ fn a_late_batch_of_comparisons_changes_nothing() {
 
 #[test]
 fn only_the_older_command_has_the_older_limit() {
-    let (mut fleet, none) = (fleet(), Figures::default());
+    let mut fleet = fleet();
+    let none = Figures::default();
     let value = format::encode(&CopyRecord::of_standby(Epoch(1), Phase::Following, None));
     let put = |n| Mutation::Put { family: keys::META, key: keys::copy(account(n), &cell("c3")), value: value.clone() };
     fleet.store.write((10..).take(STANDBYS_MAX_V11).map(put).collect::<Vec<_>>());

@@ -128,7 +128,8 @@ pub(super) async fn depose(
 
 /// A purge has seen only the locks of the cell that served the account.
 async fn check_unlocked(cx: &Context, old: &Link) -> Result<(), Failure> {
-    let (account, cell) = (old.account, &old.cell);
+    let account = old.account;
+    let cell = &old.cell;
     let is_absent = matches!(old.status().await?.presence, Presence::Absent { .. });
     if is_absent || cx.cells.all_locks(cell, account).await.map_err(transient)? == AccountLocks::default() {
         return Ok(());
@@ -168,7 +169,8 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
     };
     drop(view);
     if is_current {
-        let (account, cell) = (old.account, &old.cell);
+        let account = old.account;
+        let cell = &old.cell;
         return Err(transient(format!(
             "a failover to this cell has not finished; run `bulkhead account failover {account} --to {cell} --force` again"
         )));
@@ -180,7 +182,8 @@ async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
 
 /// Succeeds only if the serving cell has all versions and messages of the deposed one.
 pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
-    let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
+    let account = pass.deposed.account;
+    let cell = pass.deposed.cell.clone();
     let why = match copy_all(cx, pass).await {
         Ok(None) => return Ok(()),
         Ok(Some((count, first))) => {
@@ -196,7 +199,9 @@ pub(super) async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure
     let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient)?;
     if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
         tracing::warn!(%account, %cell, why, "keeping the account's data in its previous cell, because some versions exist only there");
-        let (seen, to, trouble) = ((copy.began, Phase::Deposed), Phase::Deposed, Some(why.clone()));
+        let seen = (copy.began, Phase::Deposed);
+        let to = Phase::Deposed;
+        let trouble = Some(why.clone());
         let note = StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble };
         propose(cx, note).await.map_err(transient)?;
     }
@@ -226,7 +231,8 @@ async fn copy_page(
     task: CopyUnsent,
     mut lacking: Vec<Candidate>,
 ) -> Result<Option<(u64, String)>, CodedFailure> {
-    let (account, home) = (pass.home.account, &pass.home.cell);
+    let account = pass.home.account;
+    let home = &pass.home.cell;
     for _ in 0..RESCUE_PAGE_TRIES {
         if lacking.is_empty() {
             break;
@@ -244,8 +250,12 @@ async fn copy_page(
 
 /// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.
 async fn list_unsent(cx: &Context, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
-    let (account, epoch, from) = (old.account, record.epoch, || old.cell.clone());
-    let (mut next, mut count, mut page) = (record.position.clone().map(Bytes::from), 0, 0);
+    let account = old.account;
+    let epoch = record.epoch;
+    let from = || old.cell.clone();
+    let mut next = record.position.clone().map(Bytes::from);
+    let mut count = 0;
+    let mut page = 0;
     let mut why = next.is_none().then(|| "the standby never served the account".to_owned());
     if cx.cells.latest_recovery(&old.cell).await.map_err(transient)?.is_some_and(|recovery| recovery.at >= record.at) {
         why = Some("the cell was recovered from an older index, which may lack its last changes".into());

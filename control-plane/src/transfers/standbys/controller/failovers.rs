@@ -61,7 +61,8 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
 }
 
 pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
-    let (account, state) = (target.account, &record.state);
+    let account = target.account;
+    let state = &record.state;
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
     // The target was deposed by an earlier failover, and still has its unsent versions.
@@ -95,6 +96,8 @@ pub(super) async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -
     // The quota and limits may have changed since they were copied.
     deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient)?;
     names::release(cx, target, target.call(&Call::Holdings).await?, (claims, record.began)).await.map_err(transient)?;
-    let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());
+    let from = state.from.clone();
+    let epoch = state.epoch;
+    let position = status.position.to_vec();
     propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
 }

@@ -20,7 +20,8 @@ pub(super) struct Following {
 
 impl Following {
     pub fn start(cx: &Context, (home, copy): (&Link, &Link), series: Series) -> Self {
-        let (began, created) = (series.began, cx.env.clock.now());
+        let began = series.began;
+        let created = cx.env.clock.now();
         let job = jobs::to_copy(cx, copy.account, (&home.cell, &copy.cell), began, UpdateStandby { series });
         Self { home: home.cell.clone(), began, job, created, is_outdated: false }
     }
@@ -46,7 +47,8 @@ pub(super) fn evaluate(report: StandbyReport, created: Instant, clock: &Clock) -
             if let Some(difference) = digests.difference() {
                 return Err(Failure::Permanent(difference.into()));
             }
-            let (wall, age) = (clock.wall(), (clock.now() - created).saturating_sub(after));
+            let wall = clock.wall();
+            let age = (clock.now() - created).saturating_sub(after);
             let age_ms = u64::try_from(age.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
             Ok(Some(InSync { position, at: Timestamp(wall.0.saturating_sub(age_ms)) }))
         }

@@ -186,12 +186,16 @@ impl Keeper<'_> {
         trouble: Option<String>,
     ) -> Result<(), DirectoryError> {
         let Some(phase) = seen.record.phase() else { return Ok(()) };
-        let (account, cell, seen) = (self.account, self.cell.clone(), (seen.record.began, phase));
+        let account = self.account;
+        let cell = self.cell.clone();
+        let seen = (seen.record.began, phase);
         propose(self.cx, StandbyCommand::NoteStandby { account, cell, seen, to, in_sync, trouble }).await
     }
 
     async fn step(&mut self, seen: &Seen) -> Stepped {
-        let (cx, account, phase) = (self.cx, self.account, seen.record.phase());
+        let cx = self.cx;
+        let account = self.account;
+        let phase = seen.record.phase();
         let home = match &seen.home {
             Some((home, _)) => cx.cells.link(home, account).await?,
             None => None,
@@ -261,7 +265,8 @@ impl Keeper<'_> {
         (home, copy): (&Link, &Link),
         outcome: Result<Option<InSync>, Failure>,
     ) -> Stepped {
-        let (cx, account) = (self.cx, self.account);
+        let cx = self.cx;
+        let account = self.account;
         if matches!(outcome, Ok(Some(_))) && !self.is_pinned {
             // The pin keeps the account off its cell's endpoint. A copy that a switchover left behind may lack one.
             if let Err(why) = home.call::<()>(&Call::Pin { follower: copy.follower() }).await {
@@ -294,12 +299,17 @@ impl Keeper<'_> {
     }
 
     async fn give_up(&mut self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
-        let (account, cell, began, state) = (self.account, self.cell.clone(), seen.record.began, CopyState::Unwanted);
+        let account = self.account;
+        let cell = self.cell.clone();
+        let began = seen.record.began;
+        let state = CopyState::Unwanted;
         moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
     }
 
     async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
-        let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
+        let account = self.account;
+        let cell = self.cell.clone();
+        let began = seen.record.began;
         if seen.record.state != CopyState::Unwanted {
             tracing::warn!(%account, %cell, "removing a standby, because its cell was written off or its account was deleted");
             return Ok(Ok(self.give_up(seen, None).await?));

@@ -95,9 +95,11 @@ async fn with_standby(script: fn(&Call) -> Bytes) -> (World, AccountId, CellId) 
     HAS_SEEN.set(false);
     CALLS.set(0);
     world.cell.lock().transfers = Some(script);
-    let (cell, none): (CellId, _) = ("c2".parse().expect("a label"), Figures::default());
+    let cell: CellId = "c2".parse().expect("a label");
+    let none = Figures::default();
     world.propose(StandbyCommand::AddStandby { account, cell: cell.clone(), seen: none, holds: none }).await;
-    let (seen, to) = ((Epoch(1), Phase::Clearing), Phase::Following);
+    let seen = (Epoch(1), Phase::Clearing);
+    let to = Phase::Following;
     world
         .propose(StandbyCommand::NoteStandby { account, cell: cell.clone(), seen, to, in_sync: None, trouble: None })
         .await;
@@ -107,7 +109,9 @@ async fn with_standby(script: fn(&Call) -> Bytes) -> (World, AccountId, CellId) 
 /// Takes one step, which must not begin a rebuild. Returns whether the standby is in sync afterwards.
 async fn step(script: fn(&Call) -> Bytes) -> Result<bool, Failure> {
     let (world, account, cell) = with_standby(script).await;
-    let (cx, inspections, comparisons) = (&world.cx, Semaphore::new(1), &Comparisons::default());
+    let cx = &world.cx;
+    let inspections = Semaphore::new(1);
+    let comparisons = &Comparisons::default();
     let prover = Prover::new(cx, &inspections);
     let mut keeper = Keeper { cx, account, cell: &cell, prover, comparisons, following: None, is_pinned: false };
     let seen = || look(cx, account, &cell).expect("readable").expect("a standby");
@@ -156,8 +160,8 @@ async fn a_trimmed_feed_is_not_a_permanent_failure_if_another_worker_has_advance
 async fn different_digests_end_the_job_and_the_leader_rejects_them() {
     let (world, account, cell) =
         with_standby(|call| if *call == Call::Prove { ok(proof(2)) } else { in_sync(call) }).await;
-    let (task, home) =
-        (UpdateStandby { series: Series::of(Epoch(1), &status(COPY, 0)) }, "c1".parse().expect("a label"));
+    let task = UpdateStandby { series: Series::of(Epoch(1), &status(COPY, 0)) };
+    let home = "c1".parse().expect("a label");
     let update = jobs::to_copy(&world.cx, account, (&home, &cell), Epoch(1), task).next().await;
     let Ok(Update::Done(report)) = update else { panic!("a later report could replace {update:?}") };
     let clock = &world.cx.env.clock;
@@ -169,7 +173,8 @@ async fn different_digests_end_the_job_and_the_leader_rejects_them() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_report_does_not_make_a_standby_look_fresh() {
-    let (clock, minute) = (Clock::system(), Duration::from_secs(60));
+    let clock = Clock::system();
+    let minute = Duration::from_secs(60);
     let created = clock.now();
     tokio::time::advance(10 * minute).await;
     let report = StandbyReport::Digests { digests: Digests::new(&proof(1), &proof(1)), position: 7, after: minute };
@@ -228,7 +233,9 @@ fn with_unsent<const TIMES: usize>(call: &Call) -> Bytes {
 /// Returns the next phase of a deposed cell whose account allows only `region`, or the recorded reason why the cell keeps the account.
 async fn depose(script: fn(&Call) -> Bytes, region: &str) -> Result<Phase, String> {
     let (world, account, cell) = with_standby(script).await;
-    let (cx, seen, to) = (&world.cx, (Epoch(1), Phase::Following), Phase::Deposed);
+    let cx = &world.cx;
+    let seen = (Epoch(1), Phase::Following);
+    let to = Phase::Deposed;
     world.cell.lock().public_key = Some(PublicKey([1; 32]));
     world.propose(StandbyCommand::SetRegions { account, regions: vec![region.into()] }).await;
     world
@@ -236,7 +243,8 @@ async fn depose(script: fn(&Call) -> Bytes, region: &str) -> Result<Phase, Strin
         .await;
     let old = cx.cells.link(&cell, account).await.expect("known").expect("running");
     let home = cx.cells.link(&"c1".parse().expect("a label"), account).await.expect("known");
-    let (mut watch, mut deposing) = (cx.directory.watch(account), deposed::depose(cx, &old, home.as_ref()).boxed());
+    let mut watch = cx.directory.watch(account);
+    let mut deposing = deposed::depose(cx, &old, home.as_ref()).boxed();
     loop {
         look(cx, account, &cell).expect("readable").expect("a standby").record.trouble.map_or(Ok(()), Err)?;
         tokio::select! {

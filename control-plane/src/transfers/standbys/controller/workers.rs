@@ -78,7 +78,8 @@ impl Pool for Standbys {
     }
 
     fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
-        let (inspections, comparisons) = (Arc::clone(&self.inspections), Arc::clone(&self.comparisons));
+        let inspections = Arc::clone(&self.inspections);
+        let comparisons = Arc::clone(&self.comparisons);
         match work {
             Work::Standby(account, cell) => self.copies.run((account, cell.clone()), async move {
                 keep(&cx, (account, &cell), &inspections, &comparisons).boxed().await

@@ -30,8 +30,10 @@ pub type Write<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<BackupPoin
 /// # Errors
 /// When the cell, the worker or the target fails. All earlier backups stay as they are, and the next one continues from the last index.
 pub async fn back_up(archive: &Archive, source: &Source, write: Write<'_>) -> Result<BackupPoint, BackupError> {
-    let (account, now) = (source.link.account, archive.env.clock.wall());
-    let (newest, history) = (archive.chains(account).await?.pop(), archive.history(account).await?);
+    let account = source.link.account;
+    let now = archive.env.clock.wall();
+    let newest = archive.chains(account).await?.pop();
+    let history = archive.history(account).await?;
     if let Some((name, began)) = newest.clone() {
         // A full backup that a worker completed while the control plane was down is not made again.
         let is_unrecorded = began >= source.due && Some(&name) > source.last_chain.as_ref();

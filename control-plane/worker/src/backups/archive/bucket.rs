@@ -42,7 +42,8 @@ pub struct Bucket {
 
 impl Bucket {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let (to, refused) = (&target.to, BackupError::Refused);
+        let to = &target.to;
+        let refused = BackupError::Refused;
         let Location { origin, bucket_path, prefix } =
             Location::parse(to).ok_or_else(|| refused(format!("{FORMS}; http:// is allowed only for localhost")))?;
         let file = target
@@ -220,7 +221,9 @@ impl Bucket {
     }
 
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
-        let (prefix, mut names, mut token) = (format!("{}{prefix}", self.prefix), Vec::new(), None::<String>);
+        let prefix = format!("{}{prefix}", self.prefix);
+        let mut names = Vec::new();
+        let mut token = None::<String>;
         for _ in 0..LIST_REQUESTS_MAX {
             let query = token.iter().map(|token| ("continuation-token", token.as_str()));
             let query: Vec<_> =
@@ -255,10 +258,8 @@ impl Bucket {
                 return Ok(());
             }
             for Entry { key, version_id, .. } in page.files {
-                let (name, version) = (
-                    key.strip_prefix(&self.prefix).unwrap_or(&key),
-                    has_versions.then_some(("versionId", version_id.as_str())),
-                );
+                let name = key.strip_prefix(&self.prefix).unwrap_or(&key);
+                let version = has_versions.then_some(("versionId", version_id.as_str()));
                 match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
                     (status, _) if status.is_success() => {}
                     refusal => return Err(self.failed(&format!("DELETE {name}"), refusal)),

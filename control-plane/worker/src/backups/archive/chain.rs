@@ -162,7 +162,8 @@ impl Chain {
         let mut read = stream::iter(last.into_iter().flat_map(|last| 0..=last))
             .map(|number| chain.summary(archive, number).boxed())
             .buffered(SUMMARIES_AT_ONCE);
-        let (mut summaries, mut damage) = (Vec::new(), None);
+        let mut summaries = Vec::new();
+        let mut damage = None;
         while let Some(summary) = read.next().await.filter(|_| damage.is_none()) {
             match summary {
                 Ok(summary) => summaries.push(summary),
@@ -171,7 +172,9 @@ impl Chain {
             }
         }
         drop(read);
-        (chain.summaries, chain.damage, chain.files) = (summaries, damage, names);
+        chain.summaries = summaries;
+        chain.damage = damage;
+        chain.files = names;
         Ok(chain)
     }
 
@@ -205,12 +208,15 @@ impl Chain {
     }
 
     pub fn points(&self) -> Vec<BackupPoint> {
-        let (mut points, mut written) = (Vec::new(), 0);
+        let mut points = Vec::new();
+        let mut written = 0;
         for (index, (summary, front)) in (0..).zip(&self.summaries) {
             written +=
                 front + summary.pages.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
             if let Some(Point { at, objects, bytes, .. }) = summary.point {
-                let (chain, cell, written) = (self.name.clone(), summary.cell.clone(), std::mem::take(&mut written));
+                let chain = self.name.clone();
+                let cell = summary.cell.clone();
+                let written = std::mem::take(&mut written);
                 points.push(BackupPoint { at, chain, index, cell, objects, bytes, written });
             }
         }
@@ -275,7 +281,8 @@ pub(super) fn damaged(file: &str) -> BackupError {
 }
 
 pub(super) async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
-    let (bytes, mut gaps) = (archive.store.read(file, Some(range.clone())).await?, archive.gaps.lock());
+    let bytes = archive.store.read(file, Some(range.clone())).await?;
+    let mut gaps = archive.gaps.lock();
     let end = range.start + bytes.as_ref().map_or(0, Bytes::len) as u64;
     if end < range.end && gaps.len() < GAPS_MAX {
         gaps.insert(file.to_owned(), end);

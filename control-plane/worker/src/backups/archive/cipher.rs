@@ -22,7 +22,8 @@ impl MasterKey {
     }
 
     fn derive(&self, purpose: &str, input: &str) -> [u8; 32] {
-        let (info, mut bytes) = ([purpose.as_bytes(), &[0], input.as_bytes()], [0; 32]);
+        let info = [purpose.as_bytes(), &[0], input.as_bytes()];
+        let mut bytes = [0; 32];
         self.0.expand(&info, HKDF_SHA256).and_then(|derived| derived.fill(&mut bytes)).expect("the length of one hash");
         bytes
     }

@@ -188,7 +188,8 @@ struct Adapter {
 impl HttpSend for Adapter {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let (ca_file, is_https) = (self.ca_file.clone(), request.uri().scheme_str() == Some("https"));
+        let ca_file = self.ca_file.clone();
+        let is_https = request.uri().scheme_str() == Some("https");
         let roots = move || ca_file.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
         let roots = self.env.tasks.blocking(move || is_https.then(roots).transpose()).await;
         let roots = roots.map_err(|error| Error::unexpected(error.to_string()))?;

@@ -39,7 +39,8 @@ impl ChainHandle {
     /// # Errors
     /// When this machine cannot use the target, or finds something else there.
     pub async fn open(&self, env: &Env) -> Result<(Archive, Chain), BackupError> {
-        let (store, target) = (Store::open(&self.target, env).await?, self.target.clone());
+        let store = Store::open(&self.target, env).await?;
+        let target = self.target.clone();
         let key = Keys::OneChain { fingerprint: self.fingerprint.clone(), files: self.file_key };
         let archive = Archive { store, key, env: env.clone(), target, writer: self.writer, gaps: Mutex::default() };
         archive.check_mark().await?;

@@ -80,10 +80,12 @@ impl Archive {
         if names.is_empty() && !events.contains(&Event::Started) {
             return Ok(());
         }
-        let (newest, now) = (names.iter().filter_map(|name| chain::began(name)).max(), self.env.clock.wall());
+        let newest = names.iter().filter_map(|name| chain::began(name)).max();
+        let now = self.env.clock.wall();
         // A longer lock than the newest chain's would delay the removal of the account's backups.
         let until = newest.unwrap_or(now).plus(days(self.target.full_days + self.target.keep_days));
-        let (known, until) = (self.history(account).await?, (until > now).then_some(until));
+        let known = self.history(account).await?;
+        let until = (until > now).then_some(until);
         for event in events.iter().filter(|event| !known.0.contains(event)) {
             // A purge covers every chain that exists when it is first recorded, even one that a faster clock has named.
             let later = newest.filter(|newest| matches!(event, Event::Purged(at) if at < newest)).map(Event::Purged);

@@ -19,7 +19,8 @@ impl Location {
     pub fn parse(url: &str) -> Option<Self> {
         let marked = url.strip_suffix("?style=virtual");
         let uri: Uri = Some(marked.unwrap_or(url)).filter(|url| !url.contains(['@', '?', '%']))?.parse().ok()?;
-        let (host, name) = (uri.authority()?, uri.host()?.trim_matches(['[', ']']));
+        let host = uri.authority()?;
+        let name = uri.host()?.trim_matches(['[', ']']);
         let address = name.parse::<IpAddr>().ok();
         let is_local = name == "localhost" || address.is_some_and(|ip| ip.is_loopback());
         let scheme = uri.scheme_str().filter(|scheme| *scheme == "https" || *scheme == "http" && is_local)?;

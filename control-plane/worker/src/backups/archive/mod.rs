@@ -168,7 +168,8 @@ impl Archive {
 
     async fn is_marked(&self) -> Result<bool, BackupError> {
         let Some(bytes) = self.store.read(MARK, None).await? else { return Ok(false) };
-        let (to, file) = (&self.target.to, &self.target.key_file);
+        let to = &self.target.to;
+        let file = &self.target.key_file;
         match serde_json::from_slice::<Mark>(&bytes) {
             Ok(mark) if mark.format > FORMAT => Err(BackupError::Refused(format!(
                 "the backups in {to} were written by a newer build; upgrade Bulkhead to read them"

@@ -109,7 +109,8 @@ impl<'r> Reader<'r> {
     async fn send_chunks(&self, page: &Page, link: &Link, receipt: Receipt) -> Result<Status, BackupError> {
         let failed = Mutex::new(None);
         let read = |blob: Blob, chunk| {
-            let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
+            let failed = &failed;
+            let stored = page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied();
             async move {
                 let stored =
                     stored.ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
@@ -139,8 +140,10 @@ impl<'r> Reader<'r> {
             let page = self.chain.page(self.archive, step, place).await?;
             let skipped = skip.take_if(|skip| skip.step == step).map(|skip| skip.blobs);
             let call = {
-                let (bodies, lost) = (page.bodies.clone(), skipped.clone().unwrap_or_default());
-                let (step, page) = (step as u64, page.rows.clone());
+                let bodies = page.bodies.clone();
+                let lost = skipped.clone().unwrap_or_default();
+                let step = step as u64;
+                let page = page.rows.clone();
                 match secrets.clone() {
                     SecretsKey::Sealed(key) => Call::RestoreSealed { began, step, page, bodies, lost, key },
                     SecretsKey::Plain(key) => Call::Restore { began, step, page, bodies, lost, key },
@@ -156,7 +159,8 @@ impl<'r> Reader<'r> {
                 return Err(BackupError::Unavailable("the copy was replaced during the restore".into()));
             }
             FailPoint::BackupStep.pass();
-            (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
+            outcome.objects = status.objects;
+            outcome.bytes = status.bytes;
             progress(outcome);
         }
         Ok(None)
@@ -164,7 +168,8 @@ impl<'r> Reader<'r> {
 
     /// Reads all blobs of a page, and returns those that are damaged.
     async fn lost(&self, page: &Page, outcome: &mut RestoreOutcome) -> Result<Vec<u128>, BackupError> {
-        let (mut lost, mut named) = (Vec::new(), HashSet::new());
+        let mut lost = Vec::new();
+        let mut named = HashSet::new();
         for &(blob, offset) in &page.head.blobs {
             for chunk in blob.chunks() {
                 match self.chunk((blob, offset), chunk).await {
@@ -196,7 +201,8 @@ impl<'r> Reader<'r> {
         outcome: &mut RestoreOutcome,
         progress: Progress<'_>,
     ) -> Result<(), BackupError> {
-        let (mut claim, mut seen) = (None, HashSet::new());
+        let mut claim = None;
+        let mut seen = HashSet::new();
         for (step, place) in self.chain.pages().into_iter().enumerate().rev() {
             let page = self.chain.page(self.archive, step + 1, place).await?;
             let Some(listed) = page.head.catalogue.buckets.iter().find(|listed| listed.name == wanted.bucket) else {
@@ -211,7 +217,8 @@ impl<'r> Reader<'r> {
             let objects = listed.objects.iter().filter(|(key, _)| is_wanted(key) && is_first(key));
             let bodies: BTreeMap<_, _> = page.bodies.iter().cloned().collect();
             // An object waits for the first one with each of its blobs, so that the cell receives a shared blob once.
-            let (mut puts, mut first) = (Vec::new(), BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new());
+            let mut puts = Vec::new();
+            let mut first = BTreeMap::<&String, Shared<BoxFuture<'_, _>>>::new();
             for (key, object) in objects.filter_map(|(key, object)| Some((key, object.as_ref()?))) {
                 let earlier: Vec<_> = object.blobs.iter().filter_map(|blob| first.get(&blob.id).cloned()).collect();
                 let put = self.put(&page, &bodies, wanted, keeps_locks, (key, object));
@@ -262,7 +269,9 @@ impl<'r> Reader<'r> {
         (key, object): (&str, &Described),
     ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
-        let (bucket, key, began) = (wanted.into.clone(), key.to_owned(), wanted.began);
+        let bucket = wanted.into.clone();
+        let key = key.to_owned();
+        let began = wanted.began;
         let secrets = wanted.secrets.clone();
         let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0, secrets };
         let link = self.link.fork();

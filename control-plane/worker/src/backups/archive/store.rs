@@ -97,7 +97,8 @@ impl Store {
             Self::Directory(root, env) => {
                 let Range { start, end } = range.unwrap_or(0..u64::MAX);
                 let read = move |path: &Path| {
-                    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+                    let mut file = File::open(path)?;
+                    let mut bytes = Vec::new();
                     file.seek(io::SeekFrom::Start(start))?;
                     file.take((end - start).min(READ_BYTES_MAX as u64)).read_to_end(&mut bytes)?;
                     Ok(bytes.into())

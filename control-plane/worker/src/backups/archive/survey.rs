@@ -33,7 +33,10 @@ impl Archive {
     pub async fn survey(&self, account_id: AccountId, events: Vec<Event>) -> Result<Survey, BackupError> {
         let mut history = self.history(account_id).await?;
         history.0.extend(events);
-        let (points, damaged, purged, mut hiding) = (Vec::new(), Vec::new(), history.purged().is_some(), None);
+        let points = Vec::new();
+        let damaged = Vec::new();
+        let purged = history.purged().is_some();
+        let mut hiding = None;
         let mut stored = StoredBackups { account_id, points, damaged, display_name: None, purged, cell: None };
         let mut epoch = None;
         for (name, _) in self.chains(account_id).await? {

@@ -52,7 +52,8 @@ impl Chain {
 
     /// Authenticates every chunk that a page refers to.
     async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
-        let (packs, mut read_to) = (self.packs().collect::<Vec<_>>(), None);
+        let packs = self.packs().collect::<Vec<_>>();
+        let mut read_to = None;
         for (step, place) in (1..).zip(self.pages()) {
             let mut blobs = self.page(archive, step, place).await?.head.blobs;
             // Blobs stored by earlier pages have lower offsets than this page's new blobs.

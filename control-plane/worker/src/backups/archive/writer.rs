@@ -135,7 +135,9 @@ impl<'w> Writer<'w> {
     }
 
     fn empty(Export { link, account: Account { name, epoch, regions, .. }, .. }: &Export<'_>) -> Summary {
-        let (cell, regions, position) = (link.cell.clone(), regions.clone(), String::new());
+        let cell = link.cell.clone();
+        let regions = regions.clone();
+        let position = String::new();
         Summary {
             cell,
             epoch: *epoch,
@@ -152,7 +154,9 @@ impl<'w> Writer<'w> {
 
     /// Runs until the backup has caught up with the account, or has fallen too far behind the change feed.
     async fn run(&mut self) -> Result<BackupPoint, BackupError> {
-        let (link, clock, mut failures) = (self.source.link, &self.archive.env.clock, 0);
+        let link = self.source.link;
+        let clock = &self.archive.env.clock;
+        let mut failures = 0;
         let started_at = clock.now();
         let start_time = clock.wall();
         loop {
@@ -161,7 +165,9 @@ impl<'w> Writer<'w> {
             let at = clock.wall().min(start_time.plus(since - started_at)).max(self.source.account.at);
             let packs = self.summary.packs.len();
             let mut backed = self.next_page().await?;
-            let (proof, is_last, is_busy) = (backed.proof.take(), backed.exported.is_last, backed.exported.is_busy);
+            let proof = backed.proof.take();
+            let is_last = backed.exported.is_last;
+            let is_busy = backed.exported.is_busy;
             match self.page(backed).await? {
                 Ok(()) => failures = 0,
                 Err(_) if failures + 1 < PAGE_TRIES => {
@@ -195,8 +201,9 @@ impl<'w> Writer<'w> {
 
     /// Fails unless the chain's follower is pinned.
     async fn next_page(&self) -> Result<BackupPage, Failure> {
-        let (follower, position, stored) =
-            (backup::follower(&self.chain.name), self.position.clone(), self.stored.clone());
+        let follower = backup::follower(&self.chain.name);
+        let position = self.position.clone();
+        let stored = self.stored.clone();
         let call = match self.source.secrets.clone() {
             SecretsKey::Sealed(key) => Call::BackSealed { follower, position, stored, key },
             SecretsKey::Plain(key) => Call::Back { follower, position, stored, key },
@@ -210,7 +217,8 @@ impl<'w> Writer<'w> {
         BackupPage { exported, bodies, blobs, catalogue, shared, .. }: BackupPage,
     ) -> Result<Result<(), Failure>, BackupError> {
         let Some(rows) = exported.page else { return Ok(Ok(())) };
-        let (source, began) = (self.source, self.archive.env.clock.now());
+        let source = self.source;
+        let began = self.archive.env.clock.now();
         let mut offsets: HashMap<_, _> =
             blobs.iter().filter_map(|blob| Some((blob.id, *self.known.get(&blob.id)?))).collect();
         let new: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
@@ -218,7 +226,8 @@ impl<'w> Writer<'w> {
         let read = |(blob, chunk): (Blob, (u32, u32))| {
             async move { (blob, chunk, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
         };
-        let (mut chunks, mut bytes) = (stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed(), 0);
+        let mut chunks = stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed();
+        let mut bytes = 0;
         while let Some((blob, (index, len), chunk)) = chunks.next().await {
             let chunk = match chunk {
                 Ok(chunk) if chunk.is_whole() || chunk.is_skipped() => chunk,
@@ -255,11 +264,12 @@ impl<'w> Writer<'w> {
             self.known.insert(blob.id, offset(blob));
             self.summary.blobs.push((blob.id, offset(blob)));
         }
-        let (blobs, sizes) =
-            (blobs.iter().map(|blob| (*blob, offset(blob))), bodies.iter().map(|(origin, body)| (*origin, body.len())));
+        let blobs = blobs.iter().map(|blob| (*blob, offset(blob)));
+        let sizes = bodies.iter().map(|(origin, body)| (*origin, body.len()));
         let page = Page { head: PageHead { catalogue, blobs: blobs.collect(), bodies: sizes.collect() }, bodies, rows };
         let before = self.pages.len();
-        (self.step, self.position) = (self.step + 1, exported.position);
+        self.step = self.step + 1;
+        self.position = exported.position;
         self.chain.cipher.seal(&self.archive.env.rng, &format!("page {}", self.step), &page.encode(), &mut self.pages);
         self.summary.pages.push((self.pages.len() - before) as u64);
         Ok(Ok(()))
@@ -282,7 +292,8 @@ impl<'w> Writer<'w> {
 
     async fn write_pack(&mut self) -> Result<(), BackupError> {
         self.check_wanted().await?;
-        let (name, bytes) = (format!("{:032x}", self.archive.env.rng.u128()), std::mem::take(&mut self.pack));
+        let name = format!("{:032x}", self.archive.env.rng.u128());
+        let bytes = std::mem::take(&mut self.pack);
         let len = bytes.len() as u64;
         self.write(&self.chain.pack(&name), bytes).await?;
         FailPoint::BackupStep.pass();
@@ -298,7 +309,8 @@ impl<'w> Writer<'w> {
         self.check_wanted().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty(self.source));
         let summary = Summary { position: hex::encode(&self.position), point, ..summary };
-        let (number, mut sealed) = (u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX), Vec::new());
+        let number = u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX);
+        let mut sealed = Vec::new();
         let plain = serde_json::to_vec(&summary).expect("plain data");
         self.chain.cipher.seal(&self.archive.env.rng, &format!("index {number}"), &plain, &mut sealed);
         let mut file = chain::with_length(&sealed);
@@ -307,7 +319,8 @@ impl<'w> Writer<'w> {
         self.write(&self.chain.index(number), file).await?;
         FailPoint::BackupStep.pass();
         self.chain.summaries.push((summary, front));
-        (self.stored, self.indexed) = (self.position.clone(), self.archive.env.clock.now());
+        self.stored = self.position.clone();
+        self.indexed = self.archive.env.clock.now();
         Ok(())
     }
 }

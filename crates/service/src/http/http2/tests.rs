@@ -43,8 +43,12 @@ struct Connected {
 
 async fn connect() -> Connected {
     let (ours, theirs) = tokio::io::duplex(64 << 10);
-    let (env, stop, ended) = (Env::for_tests(1), CancellationToken::new(), CancellationToken::new());
-    let (until, end, clock) = (stop.clone(), ended.clone().drop_guard(), env.clock.clone());
+    let env = Env::for_tests(1);
+    let stop = CancellationToken::new();
+    let ended = CancellationToken::new();
+    let until = stop.clone();
+    let end = ended.clone().drop_guard();
+    let clock = env.clock.clone();
     env.tasks.spawn("server", async move {
         let options = Options { stall_patience: STALL, ..Options::new("test") };
         let client = Client { peer: Peer(([127, 0, 0, 1], 1).into()), tls: None };
@@ -67,7 +71,8 @@ fn ask(requests: &mut SendRequest<Bytes>, method: Method, path: &str) -> (Respon
 }
 
 async fn read(answer: ResponseFuture) -> Result<String, h2::Error> {
-    let (mut text, mut body) = (Vec::new(), answer.await?.into_body());
+    let mut text = Vec::new();
+    let mut body = answer.await?.into_body();
     while let Some(piece) = body.data().await.transpose()? {
         body.flow_control().release_capacity(piece.len())?;
         text.extend_from_slice(&piece);

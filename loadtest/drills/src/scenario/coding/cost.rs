@@ -22,9 +22,11 @@ pub(super) async fn cpu_time(cell: &FilledCell, targets: &mut Targets) -> anyhow
         millis.map(|millis| millis as f64 / 1_000.0).context("a node is not running")
     };
     anyhow::ensure!(cell.subject.bytes_with_shards().await? == 0, "coding began before the measurement");
-    let (before, began) = (cpu_seconds()?, clock::now());
+    let before = cpu_seconds()?;
+    let began = clock::now();
     cell.objects.code(&cell.subject, 0).await?;
-    let (cpu, elapsed) = (cpu_seconds()? - before, (clock::now() - began).as_secs_f64());
+    let cpu = cpu_seconds()? - before;
+    let elapsed = (clock::now() - began).as_secs_f64();
     let megabytes = cell.objects.bytes() as f64 / 1e6;
     println!("       coded {megabytes:.0} MB in {elapsed:.1} s, with {cpu:.2} s of CPU time");
     let rate = megabytes / cpu;
@@ -41,11 +43,13 @@ pub(super) async fn tenant_latency(
 ) -> anyhow::Result<()> {
     let before = subject.bytes_with_shards().await?;
     let objects = LargeObjects::write(subject, options.objects, OBJECT_BYTES).await?;
-    let (tenants, slo) = (declared_load(subject).await?, &subject.blueprint.slo);
+    let tenants = declared_load(subject).await?;
+    let slo = &subject.blueprint.slo;
     let alone = tenants.run(&[Phase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
     check_objectives(slo, &alone, targets)?;
 
-    let (phases, is_over) = ([Phase::new("during coding", MARK_DURATION, 1.0)], Cell::new(false));
+    let phases = [Phase::new("during coding", MARK_DURATION, 1.0)];
+    let is_over = Cell::new(false);
     let loading = tenants.run(&phases, |progress| {
         if is_over.get() {
             progress.stop();
@@ -65,7 +69,8 @@ fn check_objectives(slo: &Slo, report: &Report, targets: &mut Targets) -> anyhow
     anyhow::ensure!(report.wrong.is_empty(), "wrong responses: {:?}", report.wrong);
     let phase = report.phases.first().context("the load has no results")?;
     let group = phase.groups.values().next().context("the load has no tenants")?;
-    let (name, failed) = (&phase.name, group.total.failed() + group.total.shed);
+    let name = &phase.name;
+    let failed = group.total.failed() + group.total.shed;
     let result = format!("{name}: {failed} of {} requests failed in {:.1} s", group.offered, phase.seconds);
     targets.check(failed == 0 && group.total.done > 0, result);
     for (kind, objective) in [(Kind::Put, slo.put_p99_ms), (Kind::Get, slo.get_p99_ms), (Kind::List, slo.list_p99_ms)] {

@@ -106,15 +106,18 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
-    let (erasure, mut targets) = (Erasure::default(), Targets::default());
-    let (total, chunk) = (size(options.objects * OBJECT_BYTES), size(u64::from(options.chunk_kib) << 10));
+    let erasure = Erasure::default();
+    let mut targets = Targets::default();
+    let total = size(options.objects * OBJECT_BYTES);
+    let chunk = size(u64::from(options.chunk_kib) << 10);
     let nodes = 3 * options.nodes_per_az;
     println!("{} on {nodes} nodes with three disks each; {total} in chunks of {chunk}", erasure.scheme);
     let coded = FilledCell::start(options, Some(erasure)).await?;
     cost::cpu_time(&coded, &mut targets).await?;
     space::measure(&coded, &mut targets).await?;
 
-    let (subject, replicated) = (&coded.subject, FilledCell::start(options, None).await?);
+    let subject = &coded.subject;
+    let replicated = FilledCell::start(options, None).await?;
     let (lost, remaining) = subject.split_off_az().await?;
     let mut compare = async |name: &str, nodes: &[Node], least: f64| {
         let Ratio { ratio, low, high, .. } = alternate(&coded, nodes, &replicated, options).await?;

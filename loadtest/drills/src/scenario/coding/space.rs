@@ -25,7 +25,8 @@ struct Space {
 }
 
 pub(super) async fn measure(cell: &FilledCell, targets: &mut Targets) -> anyhow::Result<()> {
-    let (stored, deadline) = (cell.objects.bytes(), clock::now() + SPACE_TIMEOUT);
+    let stored = cell.objects.bytes();
+    let deadline = clock::now() + SPACE_TIMEOUT;
     let mut space = Space::default();
     loop {
         let earlier = std::mem::take(&mut space);

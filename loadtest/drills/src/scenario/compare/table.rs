@@ -24,7 +24,8 @@ pub fn foot() -> &'static str {
 
 /// One row.
 pub fn line(compared: &Compared) -> String {
-    let (a, b) = (Means::of(&compared.a), Means::of(&compared.b));
+    let a = Means::of(&compared.a);
+    let b = Means::of(&compared.b);
     let ratio = compared.ratio.map_or("-".to_owned(), |ratio| {
         if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)

@@ -21,7 +21,8 @@ const GETS_PER_DISK: u64 = 15;
 const MARK_DURATION: Duration = Duration::from_secs(12 * 60 * 60);
 
 pub(super) fn description() -> String {
-    let (rate, object) = (size(DISK_BYTES_PER_SECOND), size(OBJECT_BYTES));
+    let rate = size(DISK_BYTES_PER_SECOND);
+    let object = size(OBJECT_BYTES);
     format!("three nodes; disks transfer {rate}/s and seek in {SEEK_MS} ms; objects of {object}")
 }
 
@@ -68,7 +69,8 @@ pub(super) async fn busy_disks<T>(node: &Node, work: impl Future<Output = T>) ->
         let drives = node.admin.fault_status().await?.drives;
         anyhow::Ok(drives.iter().map(|drive| drive.busy_ms).sum::<u64>())
     };
-    let (before, began) = (busy_ms().await?, clock::now());
+    let before = busy_ms().await?;
+    let began = clock::now();
     let result = work.await;
     let busy = Duration::from_millis(busy_ms().await?.saturating_sub(before));
     Ok((result, busy.div_duration_f64(clock::now() - began)))

@@ -49,7 +49,9 @@ pub(super) async fn measure(
     // The node's remaining disks are the limit: they write every copy, and twelve other disks share the reads.
     let spare = mib((f64::from(cell.disks - 1) - busy) * DISK_BYTES_PER_SECOND as f64);
     let rate = mib(rebuild.bytes_per_second());
-    let (copied, seconds, percent) = (mib(rebuild.bytes as f64), rebuild.took.as_secs_f64(), rate / spare * 100.0);
+    let copied = mib(rebuild.bytes as f64);
+    let seconds = rebuild.took.as_secs_f64();
+    let percent = rate / spare * 100.0;
     println!("       repair: {copied:.0} MiB in {seconds:.1} s; {busy_in_repair:.1} disks busy, and {busy:.1} before");
     let result = format!("repair: {rate:.2} of {spare:.2} MiB/s to spare: {percent:.0}% (target {SPARE_PERCENT_MIN}%)");
     targets.check(percent >= SPARE_PERCENT_MIN, result);
@@ -86,7 +88,9 @@ fn check_latency(name: &str, report: &Report, targets: &mut Targets) -> anyhow::
     anyhow::ensure!(report.wrong.is_empty(), "{name}: wrong responses: {:?}", report.wrong);
     let group = report.phases.first().and_then(|phase| phase.groups.get(TENANTS)).context("the load has no results")?;
     let p99 = |kind| group.kinds.get(&kind).map_or(f64::INFINITY, |result| result.latency.p99_ms);
-    let (put, get, failed) = (p99(Kind::Put), p99(Kind::Get), group.total.failed() + group.total.shed);
+    let put = p99(Kind::Put);
+    let get = p99(Kind::Get);
+    let failed = group.total.failed() + group.total.shed;
     let latency = format!("p99 of PUT {put:.0} ms, of GET {get:.0} ms (objective {OBJECTIVE_MS} ms)");
     let result = format!("{name}: {latency}; {failed} of {} requests failed", group.offered);
     targets.check(failed == 0 && put.max(get) <= OBJECTIVE_MS as f64, result);

@@ -50,7 +50,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
-    let (window, mut targets) = (Duration::from_secs(options.seconds), Targets::default());
+    let window = Duration::from_secs(options.seconds);
+    let mut targets = Targets::default();
     println!("{}", cell::description());
     if options.only != Some(Part::Failures) {
         let cells = [SlowCell::start(1).await?, SlowCell::start(MANY_DISKS).await?];

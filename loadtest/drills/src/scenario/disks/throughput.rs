@@ -33,7 +33,8 @@ enum Operation {
 impl Operation {
     /// The highest throughput of three nodes with one disk each, in MiB/s.
     fn possible_rate(self) -> f64 {
-        let (object, disk) = (mib(OBJECT_BYTES as f64), mib(DISK_BYTES_PER_SECOND as f64));
+        let object = mib(OBJECT_BYTES as f64);
+        let disk = mib(DISK_BYTES_PER_SECOND as f64);
         match self {
             Self::Write => disk,
             Self::Read => 3.0 * object / (object / disk + SEEK_MS as f64 / 1_000.0),
@@ -56,7 +57,8 @@ pub(super) async fn compare(
             }
         }
         let [one, six] = rates;
-        let (possible, factor) = (operation.possible_rate(), six / one);
+        let possible = operation.possible_rate();
+        let factor = six / one;
         let result = format!("{operation:?}: {one:.2} of {possible:.2} MiB/s possible with one disk");
         targets.check(one >= possible * BASELINE_SHARE_MIN, result);
         let result = format!("{operation:?}: {six:.2} MiB/s with six disks, {factor:.2} times as much");

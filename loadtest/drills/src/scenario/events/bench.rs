@@ -86,7 +86,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options, stage: &Stage, part: Part) -> anyhow::Result<()> {
-    let ([queue], pids) = (subscribe(stage, [""]).await?, pids(&stage.site).await?);
+    let [queue] = subscribe(stage, [""]).await?;
+    let pids = pids(&stage.site).await?;
     let side = |name: &str, bucket| Side {
         name: name.into(),
         target: stage.target.clone(),
@@ -124,7 +125,8 @@ impl Bench<'_> {
         if let Some(programs) = &self.options.previous {
             let site = Site::of(PrivateCluster::up_on(&std::path::absolute(programs)?, cluster_options()).await?)?;
             let target = site.account("previous").await?.target;
-            let (bucket, pids) = (new_bucket(&target, "plain").await?, pids(&site).await?);
+            let bucket = new_bucket(&target, "plain").await?;
+            let pids = pids(&site).await?;
             let previous = Side { name: "with the previous build".into(), target, bucket, pids, data: None };
             self.compare_cpu([&self.plain, &previous]).await?;
         }
@@ -179,7 +181,8 @@ impl Bench<'_> {
 
     /// Receives and deletes batches until no message is visible. Returns the number of deleted messages.
     async fn drain(&self) -> anyhow::Result<usize> {
-        let (mut session, mut total) = (connect(&self.stage.target), 0);
+        let mut session = connect(&self.stage.target);
+        let mut total = 0;
         loop {
             let receive = async || session.receive_messages(&self.queue, 0, BENCH_VISIBILITY_SECONDS).await;
             let messages = retry("receiving messages", receive).await?;
@@ -192,8 +195,10 @@ impl Bench<'_> {
 
     /// Measures the time from the acknowledgement of a PUT to the end of a long poll. An event that arrives first counts as zero.
     async fn latency(&self, condition: &str) -> anyhow::Result<()> {
-        let (mut uploader, mut consumer) = (connect(&self.stage.target), connect(&self.stage.target));
-        let (mut sample, mut rng) = (Sample::empty(), StdRng::seed_from_u64(0));
+        let mut uploader = connect(&self.stage.target);
+        let mut consumer = connect(&self.stage.target);
+        let mut sample = Sample::empty();
+        let mut rng = StdRng::seed_from_u64(0);
         for number in 0..self.options.samples {
             let key = format!("latency-{number}");
             let upload = async {
@@ -225,7 +230,9 @@ impl Bench<'_> {
     }
 
     async fn memory(&self) -> anyhow::Result<()> {
-        let (nodes, clients, body) = (self.stage.nodes().await?, self.clients(4), "x".repeat(MESSAGE_BYTES));
+        let nodes = self.stage.nodes().await?;
+        let clients = self.clients(4);
+        let body = "x".repeat(MESSAGE_BYTES);
         let batches = (self.options.messages as usize).div_ceil(MEMORY_STEPS * MESSAGE_BATCH);
         let send = async |client: usize, consumes: bool| {
             let mut session = connect(&self.stage.target);

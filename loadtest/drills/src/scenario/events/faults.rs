@@ -108,7 +108,8 @@ async fn play(options: &Options, stage: &Stage) -> anyhow::Result<()> {
     run.until_empty(&live).await?;
     consumers.kill().await?;
 
-    let (mut session, query) = (connect(&stage.target), ListQuery { bucket: &stage.bucket, ..ListQuery::default() });
+    let mut session = connect(&stage.target);
+    let query = ListQuery { bucket: &stage.bucket, ..ListQuery::default() };
     let listed = retry("listing the bucket", async || session.list(&query).await).await?.objects;
     let stored: BTreeSet<_> = listed.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
     let ledger = run.ledger.lock();
@@ -155,10 +156,13 @@ impl Run<'_> {
     }
 
     async fn inject_faults(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<()> {
-        let (mut cell, total, begun) = (self.stage.cell.clone(), self.options.uploads as usize, clock::now());
+        let mut cell = self.stage.cell.clone();
+        let total = self.options.uploads as usize;
+        let begun = clock::now();
         for (index, fault) in FAULTS.into_iter().enumerate() {
             self.until_acknowledged(total * (index + 1) / (FAULTS.len() + 1)).await?;
-            let ((uploads, events), at) = (self.progress(), clock::now() - begun);
+            let (uploads, events) = self.progress();
+            let at = clock::now() - begun;
             let report = match fault {
                 Fault::Kill(servers) => self.kill_servers(servers, &cell).await,
                 Fault::KillConsumers => self.kill_consumers(consumers, queue).await,
@@ -204,7 +208,9 @@ impl Run<'_> {
     }
 
     async fn until_empty(&self, queue: &str) -> anyhow::Result<()> {
-        let (mut session, mut fewest, mut since) = (connect(&self.stage.target), usize::MAX, clock::now());
+        let mut session = connect(&self.stage.target);
+        let mut fewest = usize::MAX;
+        let mut since = clock::now();
         loop {
             match depth(&mut session, queue).await? {
                 0 => return Ok(()),
@@ -255,7 +261,8 @@ impl Run<'_> {
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let (Stage { cluster, account, .. }, begun) = (self.stage, clock::now());
+        let Stage { cluster, account, .. } = self.stage;
+        let begun = clock::now();
         let nodes = cluster.of(Role::Cell, None).await?;
         let to =
             nodes.into_iter().filter_map(|row| row.cell).find(|other| *other != *cell).context("no second cell")?;

@@ -28,7 +28,9 @@ fn connect(target: &Arc<Target>) -> Session {
 
 /// Creates a queue for each key prefix, and makes the stage's bucket notify it. Returns the URLs of the queues.
 async fn subscribe<const N: usize>(stage: &Stage, prefixes: [&str; N]) -> anyhow::Result<[String; N]> {
-    let (mut session, mut queues, mut routes) = (connect(&stage.target), prefixes.map(|_| String::new()), Vec::new());
+    let mut session = connect(&stage.target);
+    let mut queues = prefixes.map(|_| String::new());
+    let mut routes = Vec::new();
     for (prefix, queue) in prefixes.into_iter().zip(&mut queues) {
         *queue = retry("creating a queue", async || session.create_queue(&format!("events-{prefix}")).await).await?;
         let mut attributes = retry("reading a queue's ARN", async || session.queue_attributes(queue).await).await?;

@@ -59,7 +59,8 @@ fn large(number: u64) -> u64 {
 async fn small_objects_stop_too(stage: &Stage, held: &mut Objects) -> anyhow::Result<()> {
     let place = stage.place();
     let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-    let (mut taken, mut refusals) = (0_u64, Refusals::default());
+    let mut taken = 0_u64;
+    let mut refusals = Refusals::default();
     loop {
         let key = format!("small/{taken:06}");
         if !one(&mut session, place.bucket, (&key, INLINE_BYTES), says_full, &mut refusals).await? {
@@ -83,7 +84,9 @@ async fn small_objects_stop_too(stage: &Stage, held: &mut Objects) -> anyhow::Re
 async fn until_writes(stage: &Stage, held: &mut Objects) -> anyhow::Result<Duration> {
     let begun = clock::now();
     let mut session = Session::new(stage.target.clone(), PayloadHash::Unsigned);
-    let (mut in_a_row, mut number, mut first) = (0, 0, None);
+    let mut in_a_row = 0;
+    let mut number = 0;
+    let mut first = None;
     while in_a_row < REFUSALS_IN_A_ROW {
         let key = format!("after/{number:06}");
         number += 1;

@@ -110,10 +110,13 @@ async fn until_full(
     let numbers = AtomicU64::new(0);
     let clients = (0..OBJECT_CLIENTS).map(|_| async {
         let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-        let (mut held, mut refusals, mut in_a_row) = (Objects::default(), Refusals::default(), 0);
+        let mut held = Objects::default();
+        let mut refusals = Refusals::default();
+        let mut in_a_row = 0;
         while in_a_row < REFUSALS_IN_A_ROW {
             let number = numbers.fetch_add(1, Ordering::Relaxed);
-            let (key, length) = (format!("{prefix}/{number:06}"), next(number));
+            let key = format!("{prefix}/{number:06}");
+            let length = next(number);
             if one(&mut session, place.bucket, (&key, length), says_full, &mut refusals).await? {
                 held.held.insert(key, length);
                 in_a_row = 0;
@@ -123,7 +126,8 @@ async fn until_full(
         }
         anyhow::Ok((held, refusals))
     });
-    let (mut held, mut refusals) = (Objects::default(), Refusals::default());
+    let mut held = Objects::default();
+    let mut refusals = Refusals::default();
     for (more, refused) in try_join_all(clients).await? {
         held.held.extend(more.held);
         refused.0.into_iter().for_each(|(what, count)| *refusals.0.entry(what).or_default() += count);

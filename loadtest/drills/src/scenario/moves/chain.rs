@@ -20,7 +20,8 @@ const KEY: &str = "chain";
 /// Runs until it gets a wrong answer, and returns that.
 pub async fn run(target: Arc<Target>, errors: Errors) -> anyhow::Error {
     let session = Session::new(target, PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
-    let (mut chain, mut condition) = (Chain { session, errors }, Condition::Absent);
+    let mut chain = Chain { session, errors };
+    let mut condition = Condition::Absent;
     for version in 1.. {
         match chain.link(version, &condition).await {
             Ok(etag) => condition = Condition::Matches(etag),
@@ -68,7 +69,8 @@ impl Chain {
     }
 
     async fn write(&mut self, version: u64, condition: &Condition) -> Outcome<Stored> {
-        let (content, session) = (content_of(KEY, WriteId(version), Sizes::Small), &mut self.session);
+        let content = content_of(KEY, WriteId(version), Sizes::Small);
+        let session = &mut self.session;
         if version.is_multiple_of(2) {
             return session
                 .put(&Put { bucket: BUCKET, key: KEY, version, content, condition: condition.clone() })

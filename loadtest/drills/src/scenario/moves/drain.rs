@@ -14,11 +14,13 @@ use bulkhead_loadtest::{
 const OBJECTS: [(&str, u64); 2] = [("small", 100), ("large", 300 << 10)];
 
 pub async fn run(tenant: &Tenant<'_>, accounts: usize) -> anyhow::Result<()> {
-    let (cluster, cell) = (&tenant.site.cluster, tenant.cell.as_str());
+    let cluster = &tenant.site.cluster;
+    let cell = tenant.cell.as_str();
     cluster.command(&["cell", "close", tenant.other()]).await?;
     let mut sessions = Vec::new();
     for number in 0..accounts {
-        let (account, bucket) = (tenant.site.account("drained").await?, format!("drained-{number}"));
+        let account = tenant.site.account("drained").await?;
+        let bucket = format!("drained-{number}");
         ensure!(account.cell == tenant.cell, "an account was placed in a closed cell");
         first_bucket(&account.target, &bucket).await?;
         let mut session = Session::new(account.target, PayloadHash::Signed);
@@ -35,7 +37,8 @@ pub async fn run(tenant: &Tenant<'_>, accounts: usize) -> anyhow::Result<()> {
         sessions.push((session, bucket));
     }
     cluster.command(&["cell", "open", tenant.other()]).await?;
-    let (begun, before) = (clock::now(), cluster.show(&tenant.cell).await?.cell.accounts);
+    let begun = clock::now();
+    let before = cluster.show(&tenant.cell).await?.cell.accounts;
     cluster.command(&["cell", "drain", cell, "--wait=0"]).await?;
     let is_empty = async || cluster.show(&tenant.cell).await.is_ok_and(|shown| shown.cell.state == CellState::Draining);
     let patience = MOVE_TIMEOUT * u32::try_from(1 + accounts / 10)?;

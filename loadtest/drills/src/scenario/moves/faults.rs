@@ -31,7 +31,8 @@ const VICTIMS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
 pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
-    let (cluster, (abort, when)) = (&tenant.site.cluster, STEPS[round % STEPS.len()]);
+    let cluster = &tenant.site.cluster;
+    let (abort, when) = STEPS[round % STEPS.len()];
     let name = async |role| anyhow::Ok(cluster.of(role, None).await?.pop().context("it is not listed")?.name);
     let mover = name(Role::ControlPlane).await?;
     let all = [

@@ -113,14 +113,18 @@ async fn play(site: &Site, options: &Options) -> anyhow::Result<()> {
 async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
     let mut neighbours = Vec::new();
     for cell in CELLS {
-        let (account, bucket) = (tenant.site.account("neighbour").await?, format!("neighbour-{cell}"));
+        let account = tenant.site.account("neighbour").await?;
+        let bucket = format!("neighbour-{cell}");
         if account.cell.as_str() != cell {
             tenant.site.cluster.command(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
         }
         first_bucket(&account.target, &bucket).await?;
         neighbours.push(Pulse::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_EVERY));
     }
-    let (mut pauses, mut gaps, mut moving, mut resting) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut pauses = Vec::new();
+    let mut gaps = Vec::new();
+    let mut moving = Vec::new();
+    let mut resting = Vec::new();
     for number in 0..moves {
         if number > 0 && number % 2 == 0 {
             tenant.site.cluster.command(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
@@ -133,7 +137,8 @@ async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<St
         tenant.traffic.acks.mark(begun);
         tenant.begin().await?;
         let done = tenant.arrival().await?;
-        let (ended, pause) = (clock::now(), tenant.traffic.acks.longest_silence(clock::now()));
+        let ended = clock::now();
+        let pause = tenant.traffic.acks.longest_silence(clock::now());
         println!(
             "move {number}: {:.1?}; no write for {pause:.0?}; the mover says {:?} ms",
             ended - begun,
@@ -146,12 +151,15 @@ async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<St
         moving.push(begun..ended);
         resting.push(ended..clock::now());
     }
-    let (pause, mut missed) = (percentile(&mut pauses, 99), Vec::new());
-    let (median, gap) = (percentile(&mut pauses, 50), percentile(&mut gaps, 99));
+    let pause = percentile(&mut pauses, 99);
+    let mut missed = Vec::new();
+    let median = percentile(&mut pauses, 50);
+    let gap = percentile(&mut gaps, 99);
     println!("{moves} moves: longest pause of writes p50 {median:.0?}, p99 {pause:.0?}; between moves p99 {gap:.0?}");
     missed.extend((pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
     for (cell, pulse) in CELLS.into_iter().zip(neighbours) {
-        let (during, between) = (pulse.within(&moving), pulse.within(&resting));
+        let during = pulse.within(&moving);
+        let between = pulse.within(&resting);
         let times = during.p99.as_secs_f64() / between.p99.as_secs_f64();
         println!("neighbour in {cell}: p99 {times:.2} times\n  during moves: {during}\n  between them: {between}");
         ensure!(during.errors.keys().all(|error| error == "503 SlowDown"), "a neighbour got errors");
@@ -172,7 +180,8 @@ async fn undo(tenant: &mut Tenant<'_>, after: Duration) -> anyhow::Result<()> {
     tenant.arrival().await?;
     tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
     tokio::time::sleep(after).await;
-    let (writes, begun) = (tenant.traffic.acks.since_mark(), clock::now());
+    let writes = tenant.traffic.acks.since_mark();
+    let begun = clock::now();
     tenant.site.cluster.command(&["account", "moves", "undo", &tenant.id.to_string(), "--wait=0"]).await?;
     tenant.arrival().await?;
     println!("undone in {:.1?}, after {writes} writes in {after:?} at the target", clock::now() - begun);

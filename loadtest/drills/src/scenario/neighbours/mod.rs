@@ -170,7 +170,8 @@ impl Run<'_> {
 
     /// Runs one window. The noisy account starts before the quiet ones are measured and stops after them.
     async fn window(&self, plan: Plan, asked: Asked) -> anyhow::Result<(Seen, Sample)> {
-        let (rate, window) = (self.options.rate, Duration::from_secs(self.options.seconds));
+        let rate = self.options.rate;
+        let window = Duration::from_secs(self.options.seconds);
         let pace = Pace { ramp_up: window / 4, window: window + window / 4 };
         let seen = async {
             tokio::time::sleep(pace.ramp_up).await;
@@ -208,10 +209,12 @@ impl fmt::Display for Line<'_> {
         let limit = self.limit.map_or_else(|| "-".to_owned(), |limit| format!("{limit:.1}"));
         let throttled: u64 =
             noise.errors.iter().filter(|(error, _)| error.starts_with("503")).map(|(_, count)| count).sum();
-        let (offered, done) = (offered(noise), noise.per_second());
+        let offered = offered(noise);
+        let done = noise.per_second();
         write!(f, "{:12} {limit:>8} {offered:>9.1} {done:>8.1} {throttled:>8} |", self.kind.name())?;
         for seen in [alone, beside] {
-            let (p50, p99) = (seen.milliseconds(0.5), seen.milliseconds(P99));
+            let p50 = seen.milliseconds(0.5);
+            let p99 = seen.milliseconds(P99);
             let [put, get] = [Ask::Write, Ask::Read].map(|ask| seen.of(ask, P99));
             write!(f, " {p50:>8.1} {p99:>8.1} ({put:.1} / {get:.1}) |")?;
         }
@@ -238,9 +241,11 @@ fn judge(p99_factor: f64, kind: Kind, rounds: &[Round]) -> Vec<String> {
     let mut factors: Vec<f64> = rounds.iter().map(Round::factor).collect();
     factors.sort_unstable_by(f64::total_cmp);
     let median = median(&factors);
-    let (least, most) = (factors.first().copied().unwrap_or(median), factors.last().copied().unwrap_or(median));
+    let least = factors.first().copied().unwrap_or(median);
+    let most = factors.last().copied().unwrap_or(median);
     let all = |of: fn(&Round) -> &Seen| rounds.iter().fold(Seen::new(), |all, round| all.with(of(round)));
-    let (alone, beside) = (all(|round| &round.alone), all(|round| &round.beside));
+    let alone = all(|round| &round.alone);
+    let beside = all(|round| &round.beside);
     println!(
         "{kind}: p99 {median:.2} times that without noise, the median of {} rounds ({least:.2} to {most:.2}); over all rounds {:.1} ms \
          instead of {:.1} ms, {} requests",

@@ -163,7 +163,8 @@ impl Worker for Noise {
         }
         // A late request delays the next ones instead of adding a burst: the number of clients is fixed.
         self.due = (self.due + self.every).max(clock::now());
-        let (bucket, session) = (self.tenant.bucket.clone(), &mut self.session);
+        let bucket = self.tenant.bucket.clone();
+        let session = &mut self.session;
         let key = format!("noise/{}/{}", self.client, self.turn % 4);
         let outcome = match self.kind {
             Kind::SmallPuts => self.tenant.put(session, &key, QUIET_BYTES).await,

@@ -129,13 +129,17 @@ pub async fn listen(quiet: &[Tenant], rate: u32, window: Duration) -> anyhow::Re
 
 /// One quiet account: sends each request when it is due.
 async fn arrivals(tenant: Tenant, first: Instant, every: Duration, end: Instant) -> Seen {
-    let (mut seen, mut due, mut turn) = (Seen::new(), first, 0_u64);
+    let mut seen = Seen::new();
+    let mut due = first;
+    let mut turn = 0_u64;
     let idle: Arc<Mutex<Vec<Session>>> = Arc::default();
     let mut tasks = JoinSet::new();
     while due < end {
         tokio::time::sleep_until(due.into()).await;
-        let (tenant, idle) = (tenant.clone(), Arc::clone(&idle));
-        let (at, ask) = (due, if turn % 2 == 1 { Ask::Read } else { Ask::Write });
+        let tenant = tenant.clone();
+        let idle = Arc::clone(&idle);
+        let at = due;
+        let ask = if turn % 2 == 1 { Ask::Read } else { Ask::Write };
         tasks.spawn(async move {
             let mut session = idle.lock().pop().unwrap_or_else(|| tenant.session());
             let outcome = match ask {
@@ -145,7 +149,8 @@ async fn arrivals(tenant: Tenant, first: Instant, every: Duration, end: Instant)
             idle.lock().push(session);
             One::ended(ask, at, outcome)
         });
-        (due, turn) = (due + every, turn + 1);
+        due = due + every;
+        turn = turn + 1;
     }
     while let Some(one) = tasks.join_next().await {
         seen.take(one.expect("a request does not panic and is not aborted"));

@@ -97,7 +97,8 @@ enum Deed {
 impl Traffic {
     /// Starts `clients` clients on `bucket`.
     pub fn start(target: &Arc<Target>, bucket: &str, clients: u64, seed: u64, sizes: Sizes) -> Self {
-        let (acks, pulse) = (Arc::new(Acks::new()), Arc::new(Pulse::default()));
+        let acks = Arc::new(Acks::new());
+        let pulse = Arc::new(Pulse::default());
         let shared = Arc::new(Shared {
             sizes,
             ledgers: (0..clients).map(|_| Ledger::default()).collect(),
@@ -191,7 +192,8 @@ pub fn content_of(key: &str, version: WriteId, sizes: Sizes) -> Content {
 }
 
 fn length_of(dice: u64, sizes: Sizes) -> u64 {
-    let (part, dice) = (dice % 1000, dice / 1000);
+    let part = dice % 1000;
+    let dice = dice / 1000;
     let (tiny, medium, large) = match sizes {
         Sizes::Wide => (600, 850, 970),
         Sizes::Small => (700, 980, 998),

@@ -36,7 +36,9 @@ impl Feature for Accounts {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, id) = (step.action.name, step.account, fleet.id(step.account));
+        let name = step.action.name;
+        let account = step.account;
+        let id = fleet.id(step.account);
         let line = match name {
             "delete-account" => format!("account delete {id} --purge --yes {WAIT}"),
             "purge" => format!("account delete {id} --purge --now --yes {WAIT}"),

@@ -94,7 +94,9 @@ impl Feature for BackupStore {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, id) = (step.action.name, step.account, fleet.id(step.account).to_string());
+        let name = step.action.name;
+        let account = step.account;
+        let id = fleet.id(step.account).to_string();
         match name {
             "store-fails" => {
                 let all = ["", "PUT", "GET", "object-lock", "versioning", "list-type"];
@@ -121,8 +123,8 @@ impl Feature for BackupStore {
                     // The failed command may have removed some files.
                     return fleet.end(event, Outcome::Unknown);
                 }
-                let (left, is_restarted) =
-                    (self.files(&id), fleet.history().since(began, account, &["backup", "recover"]));
+                let left = self.files(&id);
+                let is_restarted = fleet.history().since(began, account, &["backup", "recover"]);
                 fleet.require(left.is_empty() || is_restarted, Rule::Truthful, || {
                     format!("`backup remove` has left {left:?}")
                 });

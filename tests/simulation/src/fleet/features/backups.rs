@@ -31,7 +31,9 @@ impl Feature for Backups {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, id) = (step.action.name, step.account, fleet.id(step.account));
+        let name = step.action.name;
+        let account = step.account;
+        let id = fleet.id(step.account);
         match name {
             "backup" => drop(back_up(fleet, account).await),
             "restore" if step.one_in("by id", 3) => drop(restore(fleet, Some(account), &id.to_string()).await),
@@ -140,7 +142,8 @@ pub async fn restore_cell(fleet: &Fleet, cell: Cell) {
     let listed = fleet.execute(&format!("cell written-off c{cell}")).await.text;
     let told = restore(fleet, None, &format!("--cell c{cell}")).await;
     for account in (0..ACCOUNTS).filter(|_| told.is_done() || told.text.contains("no account to restore")) {
-        let (id, is_missing) = (fleet.id(account).to_string(), matches!(fleet.account(account).await, Ok(None)));
+        let id = fleet.id(account).to_string();
+        let is_missing = matches!(fleet.account(account).await, Ok(None));
         let history = fleet.history();
         let is_due = listed.contains(&id)
             && intact_backup(&history, account, told.began).is_some()

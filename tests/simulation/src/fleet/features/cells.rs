@@ -41,7 +41,8 @@ impl Feature for Cells {
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let (listed, existing) = (fleet.show::<Vec<api::Cell>>("cell list").await?, fleet.provisioner.cells());
+        let listed = fleet.show::<Vec<api::Cell>>("cell list").await?;
+        let existing = fleet.provisioner.cells();
         let mut result = Ok(());
         for one in listed.iter().filter(|one| one.state != CellState::Retired) {
             let cell = number(one.cell.as_str());
@@ -57,7 +58,8 @@ impl Feature for Cells {
     }
 
     async fn check(&self, fleet: &Fleet) {
-        let (history, existing) = (fleet.history(), fleet.provisioner.cells());
+        let history = fleet.history();
+        let existing = fleet.provisioner.cells();
         for cell in (1..fleet.provisioner.next_cell()).filter(|cell| !existing.contains(cell)) {
             let is_retired = history.of(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
             let is_expected = is_retired || history.lost.contains_key(&cell);

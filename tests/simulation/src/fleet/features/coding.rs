@@ -51,7 +51,8 @@ impl Feature for Coding {
             return;
         }
         let hosts = fleet.shape.nodes(1);
-        let (second, az) = (hosts[1], hosts.into_iter().skip(2).step_by(3).collect());
+        let second = hosts[1];
+        let az = hosts.into_iter().skip(2).step_by(3).collect();
         let program = fleet.world.with(move |world| Some(world.hosts.get(&second)?.program.clone())).await;
         let Some(Program::Node(node)) = program else { return };
         fleet.happen(DEGRADE, None, "disk 0 of c1-2 fails".into());
@@ -85,7 +86,8 @@ impl Feature for Replacement {
             return;
         }
         let mut hosts = fleet.shape.nodes(1);
-        let (old, new) = (hosts[0], SPARE_HOSTS + hosts.len() + 1);
+        let old = hosts[0];
+        let new = SPARE_HOSTS + hosts.len() + 1;
         if fleet.seed.is_multiple_of(2) {
             fleet.world.with(move |world| world.destroy(old)).await;
         }

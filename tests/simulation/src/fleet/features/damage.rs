@@ -31,7 +31,8 @@ fn flip(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte: usize) {
         if id.as_shard().is_some() { blobs.contains(&id.blob) } else { lengths.contains(&number(28)) }
     };
     for name in disk.names() {
-        let (file, mut bytes) = (disk.open(&name).expect("it was just listed"), Vec::new());
+        let file = disk.open(&name).expect("it was just listed");
+        let mut bytes = Vec::new();
         file.read_at(&mut bytes, file.len().expect("a length") as usize, 0).expect("a readable file");
         for (page, head) in bytes.chunks(PAGE_BYTES as usize).enumerate() {
             if head.starts_with(b"BHRC") && is_target(head) {
@@ -43,13 +44,15 @@ fn flip(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte: usize) {
 
 /// When the write's bytes were damaged, which its copies share.
 fn damaged_at(history: &History, write: &Write) -> Vec<u64> {
-    let (faults, size) = (history.of(write.account, &["damage-chunk"]), format!("({} bytes)", write.size));
+    let faults = history.of(write.account, &["damage-chunk"]);
+    let size = format!("({} bytes)", write.size);
     faults.filter(|event| event.subject.contains(&size)).map(|event| event.began).collect()
 }
 
 /// Whether two cells had the version at time `at`, of which one is still intact.
 fn has_copy(history: &History, write: &Write, at: u64) -> bool {
-    let (account, written) = (write.account, history.events[write.event].ended);
+    let account = write.account;
+    let written = history.events[write.event].ended;
     let kinds = ["move", "undo", "drain", "failover", "release", "remove-standby", "jump"];
     let is_kept = |made: u64| {
         history
@@ -85,7 +88,8 @@ impl Feature for Damage {
         large.retain(|write| write.overlapping.is_none() && !is_ambiguous(write.size));
         let Some(write) = step.pick_any("object", &large) else { return };
         fleet.happen("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
-        let (nodes, byte) = (fleet.shape.nodes(cell), 100 + fleet.history().events.len());
+        let nodes = fleet.shape.nodes(cell);
+        let byte = 100 + fleet.history().events.len();
         let sizes = [write.size].into_iter().chain(has_packs.then_some(write.size + ENTRY_BYTES));
         let lengths: Vec<_> = sizes.map(|size| stored_bytes(size as u32)).collect();
         fleet.world.order(move |world| {

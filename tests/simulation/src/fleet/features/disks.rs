@@ -183,7 +183,8 @@ async fn break_disk(fleet: &Fleet, step: Step, server: &Server, defect: Defect, 
 /// Restarts a cell with most of its disks unmounted. Some chunks then have no reachable copy, but they are not lost.
 async fn start_without_disks(fleet: &Fleet, step: Step) {
     write_chunks(fleet, step).await;
-    let (cell, mut servers) = (fleet.target(step).await, servers(fleet).await);
+    let cell = fleet.target(step).await;
+    let mut servers = servers(fleet).await;
     servers.retain(|server| server.cell == cell);
     let set = |defect| (1..INSTALLED).for_each(|bay| servers.iter().for_each(|one| one.bays.set_defect(bay, defect)));
     set(Some(Defect::Unmounted));

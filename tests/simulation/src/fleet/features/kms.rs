@@ -61,7 +61,8 @@ impl Feature for Kms {
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let (keys, mut result) = (self.keys.borrow().clone(), Ok(()));
+        let keys = self.keys.borrow().clone();
+        let mut result = Ok(());
         for (account, key) in keys {
             let described = fleet.send(account, call("DescribeKey", format!(r#"{{"KeyId": "{key}"}}"#))).await;
             if described.is_done() && !described.text().contains(r#""KeyState":"Enabled""#) {

@@ -33,8 +33,8 @@ pub async fn ask<T: DeserializeOwned>(node: usize, path: &str) -> Result<T, Stri
 #[async_trait(?Send)]
 impl Feature for Leaks {
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let (standbys, moves): (Vec<Standby>, Moves) =
-            (fleet.show("account standby").await?, fleet.show("account moves").await?);
+        let standbys: Vec<Standby> = fleet.show("account standby").await?;
+        let moves: Moves = fleet.show("account moves").await?;
         if let Some(copy) = moves.copies.iter().find(|copy| copy.until.0 < fleet.now()) {
             return Err(format!("the copy of {} in {} is overdue: {:?}", copy.account_id, copy.cell, copy.why));
         }

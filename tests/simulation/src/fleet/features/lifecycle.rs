@@ -27,13 +27,15 @@ impl Feature for Lifecycle {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account) = (step.action.name, step.account);
+        let name = step.action.name;
+        let account = step.account;
         if name == "confirm-rules" {
             fleet.command(name, account, format!("account timers {} --confirm --yes", fleet.id(account))).await;
             return;
         }
         let write = Write { key: "temporary", ..objects::choose(fleet, step) };
-        let (bucket, target) = (write.bucket.clone(), format!("{}?lifecycle=", write.bucket));
+        let bucket = write.bucket.clone();
+        let target = format!("{}?lifecycle=", write.bucket);
         fleet.change(name, account, bucket.clone(), Request::new("PUT", &target).body(RULE)).await;
         objects::put(fleet, step, write, |request| request).await;
         if !step.one_in("stays", 4) {

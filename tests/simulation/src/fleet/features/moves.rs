@@ -31,7 +31,9 @@ impl Feature for Moves {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, id) = (step.action.name, step.account, fleet.id(step.account));
+        let name = step.action.name;
+        let account = step.account;
+        let id = fleet.id(step.account);
         let to = step.pick_any("to", &fleet.provisioner.cells()).unwrap_or(1);
         let line = match name {
             "drain" => return drain(fleet, step).await,

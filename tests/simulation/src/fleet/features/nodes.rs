@@ -16,12 +16,14 @@ pub struct Nodes;
 impl Feature for Nodes {
     async fn tear_down(&self, fleet: &Fleet) {
         let Some(account) = fleet.survivor(16, 64) else { return };
-        let (cell, id) = (fleet.provisioner.next_cell(), fleet.id(account));
+        let cell = fleet.provisioner.next_cell();
+        let id = fleet.id(account);
         *fleet.provisioner.large.lock() = Some(cell);
         assert!(cells::stamp(fleet, cell).await);
         fleet.command("move", account, format!("account move {id} --to c{cell} {WAIT}")).await;
         fleet.happen("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
-        let (hosts, lost) = (shape::hosts(cell, LARGE_CELL_NODES), [3, 6, 9]);
+        let hosts = shape::hosts(cell, LARGE_CELL_NODES);
+        let lost = [3, 6, 9];
         fleet.world.order(move |world| lost.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
         // A dead node may have the last copy of a damaged chunk, so a replacement waits until that node is declared lost.
         let has_damage = fleet.history().since(0, account, &["damage-chunk"]);

@@ -47,7 +47,9 @@ impl Feature for Objects {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, via) = (step.action.name, step.account, public_entrance(fleet, step));
+        let name = step.action.name;
+        let account = step.account;
+        let via = public_entrance(fleet, step);
         let earlier = step.pick_any("write", &fleet.history().acknowledged(account));
         match (name, earlier) {
             ("put", _) => drop(put(fleet, step, choose(fleet, step), |request| request).await),
@@ -91,7 +93,9 @@ impl Feature for Objects {
     }
 
     fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
-        let (name, path, began) = (write.name(), write.path(), history.events[write.event].began);
+        let name = write.name();
+        let path = write.path();
+        let began = history.events[write.event].began;
         Fate::MayBeRemoved.when(match write.version {
             Some(_) => history.of(write.account, &["delete-version"]).any(|event| event.subject == name),
             None => history
@@ -174,7 +178,8 @@ pub async fn put(fleet: &Fleet, step: Step, write: Write, amend: impl FnOnce(Req
 }
 
 pub async fn store(fleet: &Fleet, write: Write, request: Request) -> Reply {
-    let (at, event) = (fleet.history().writes.len(), fleet.history().events.len());
+    let at = fleet.history().writes.len();
+    let event = fleet.history().events.len();
     fleet.history_mut().writes.push(Write { event, ..write.clone() });
     let reply = fleet.change("put", write.account, write.name(), request).await;
     fleet.history_mut().writes[at].version = reply.header("x-amz-version-id").map(str::to_owned);
@@ -183,7 +188,8 @@ pub async fn store(fleet: &Fleet, write: Write, request: Request) -> Reply {
 
 /// The upload stays open for a while, so that it has to follow its account.
 pub async fn upload(fleet: &Fleet, step: Step, write: Write, fill: impl FnOnce(Request) -> Request) {
-    let (account, path) = (write.account, write.path());
+    let account = write.account;
+    let path = write.path();
     let via = endpoints::choose(fleet, step).unwrap_or(Entrance::Host(ROUTERS[0]));
     let begin = Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.class());
     let begun = fleet.send(account, begin.via(via)).await;
@@ -206,7 +212,8 @@ pub async fn upload(fleet: &Fleet, step: Step, write: Write, fill: impl FnOnce(R
 }
 
 async fn get(fleet: &Fleet, write: &Write, via: Entrance) {
-    let (began, path) = (fleet.now(), write.path());
+    let began = fleet.now();
+    let path = write.path();
     let reply = fleet.send(write.account, Request::new("GET", &path).via(via)).await;
     let history = fleet.history();
     let is_current = reply.cell().is_some() && !exemptions::may_be_former_cell(&history, write.account, reply.cell());

@@ -50,7 +50,8 @@ impl Feature for Outages {
         if name == "restart" {
             return outage(fleet, "the control plane", fleet.shape.control_planes(), Some(Down::Kill), async {}).await;
         }
-        let (cell, shape) = (fleet.target(step).await, fleet.shape);
+        let cell = fleet.target(step).await;
+        let shape = fleet.shape;
         let neighbours = fleet.provisioner.cells().into_iter().filter(|other| region(*other) == region(cell));
         let shared = WORKERS[region(cell)].into_iter().chain([ROUTERS[region(cell)]]);
         let whole_region = neighbours.flat_map(|cell| shape.nodes(cell)).chain(shared).collect();

@@ -78,7 +78,8 @@ fn replace(world: &mut World, nodes: &[HostId], source: &Source) -> io::Result<(
 
 impl Recoveries {
     async fn snapshot(&self, fleet: &Fleet) {
-        let (name, nodes) = (format!("directory-{}", fleet.history().events.len()), fleet.shape.control_planes());
+        let name = format!("directory-{}", fleet.history().events.len());
+        let nodes = fleet.shape.control_planes();
         let file = format!("{name}.copy");
         if !fleet.command("snapshot", None, format!("control-plane backup {file}")).await.is_done() {
             return;
@@ -107,7 +108,8 @@ fn check_all_heard(fleet: &Fleet, event: usize, is_announced: bool) {
 }
 
 async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
-    let (event, nodes) = (fleet.begin("recover", None, String::new()), fleet.shape.control_planes());
+    let event = fleet.begin("recover", None, String::new());
+    let nodes = fleet.shape.control_planes();
     let is_announced = !matches!(source, Source::Volumes(_));
     let replaced = async {
         fleet.log(match &source {

@@ -48,8 +48,10 @@ impl Feature for Replication {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (source, destination) = (step.account, 1 - step.account);
-        let (id, replicas) = (fleet.id(source), format!("replicas-{destination}"));
+        let source = step.account;
+        let destination = 1 - step.account;
+        let id = fleet.id(source);
+        let replicas = format!("replicas-{destination}");
         let policy = format!(
             r#"{{"Version": "2012-10-17", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{id}"}},
                 "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::{replicas}/*"}}]}}"#

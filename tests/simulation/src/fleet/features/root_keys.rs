@@ -79,7 +79,8 @@ impl Feature for RootKeys {
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         if step.action.actor == Actor::Fault {
-            let (began, is_used) = (fleet.now(), fleet.seed.is_multiple_of(3));
+            let began = fleet.now();
+            let is_used = fleet.seed.is_multiple_of(3);
             // Several requests may have to time out first.
             let ms = if is_used && step.one_in("long", 2) { 3 * NOTICED_MS } else { 4_000 };
             let noticed = async {
@@ -92,7 +93,8 @@ impl Feature for RootKeys {
             return;
         }
         let cell = fleet.target(step).await;
-        let (event, version) = (fleet.begin(step.action.name, None, format!("c{cell}")), self.rotate(cell));
+        let event = fleet.begin(step.action.name, None, format!("c{cell}"));
+        let version = self.rotate(cell);
         fleet.log(format!("vault write -f transit/keys/c{cell}/rotate"));
         for _ in 0..4 {
             fleet.sleep(2_000).await;

@@ -99,7 +99,8 @@ impl Feature for Sharing {
             for account in
                 (0..ACCOUNTS).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
             {
-                let (id, mut duplicates) = (fleet.id(account), stored_twice(&view, fleet.id(account)));
+                let id = fleet.id(account);
+                let mut duplicates = stored_twice(&view, fleet.id(account));
                 duplicates.retain(|origin| !is_unsent(&view, id, *origin));
                 fleet.require(duplicates.is_empty(), Rule::Space, || {
                     let mut copies = sharing::shared_blobs(&view);
@@ -241,7 +242,8 @@ async fn copy(fleet: &Fleet, step: Step) {
 
 /// Stores an object and copies it as `bulkhead archive` does. Batches have no storage classes, and return no version ids.
 async fn archive(fleet: &Fleet, step: Step) {
-    let (bucket, entrance) = (objects::plain(step.account), objects::entrance(fleet, step));
+    let bucket = objects::plain(step.account);
+    let entrance = objects::entrance(fleet, step);
     let standard = (0..3).map(|_| objects::choose(fleet, step)).find(|write| write.class() == "STANDARD");
     let write = Write { bucket: bucket.clone(), ..standard.expect("the classes take turns") };
     let source = Write { key: "archived", ..write.clone() };
@@ -276,7 +278,8 @@ async fn copy_range(fleet: &Fleet, step: Step) {
     let source = Write { bucket, key: "whole", ..overlapping(fleet, step, 5) };
     objects::put(fleet, step, source.clone(), |request| request).await;
     let Some(amend) = from(fleet, &source).await else { return };
-    let (write, first) = (overlapping(fleet, step, 1), step.pick("offset", &[0, 777, 3 * PIECE_BYTES]));
+    let write = overlapping(fleet, step, 1);
+    let first = step.pick("offset", &[0, 777, 3 * PIECE_BYTES]);
     let last = first + write.size - 1;
     let write = Write { overlapping: Some(source.body().slice(first..=last)), ..write };
     let range = format!("bytes={first}-{last}");

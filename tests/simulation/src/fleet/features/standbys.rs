@@ -37,7 +37,9 @@ impl Feature for Standbys {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, id) = (step.action.name, step.account, fleet.id(step.account));
+        let name = step.action.name;
+        let account = step.account;
+        let id = fleet.id(step.account);
         match name {
             "failover" if step.is_aimed() => drop(fail_over(fleet, account, "--force").await),
             "failover" => drop(fail_over(fleet, account, step.pick("force", &["", "--force"])).await),
@@ -53,7 +55,8 @@ impl Feature for Standbys {
     }
 
     async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
-        let (all, mut result) = (fleet.show::<Vec<Standby>>("account standby").await?, Ok(()));
+        let all = fleet.show::<Vec<Standby>>("account standby").await?;
+        let mut result = Ok(());
         let kept = fleet
             .show::<Moves>("account moves")
             .await?
@@ -63,7 +66,8 @@ impl Feature for Standbys {
         let copies = all.iter().map(|one| (one.account_id, one.cell.clone(), one.why.clone())).chain(kept);
         // The operator does what the reason says.
         for (id, cell, why) in copies {
-            let (account, why) = (fleet.index(id), why.unwrap_or_default());
+            let account = fleet.index(id);
+            let why = why.unwrap_or_default();
             if fleet.account(account).await?.is_none() {
                 result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {why}"));
             }
@@ -105,7 +109,8 @@ impl Feature for Standbys {
 }
 
 async fn add(fleet: &Fleet, step: Step) {
-    let (account, id) = (step.account, fleet.id(step.account));
+    let account = step.account;
+    let id = fleet.id(step.account);
     // Cells 1 and 3 are in one region, and 2 and 4 in the other.
     let to = step.pick("to", &[2, 4]) - region(fleet.home(account).await);
     let line = format!("account standby add {id} --to c{to} {WAIT}");
@@ -128,7 +133,8 @@ async fn add(fleet: &Fleet, step: Step) {
 
 /// Returns whether the command succeeded.
 pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
-    let (event, copied) = (fleet.history().events.len(), fleet.history().copied.clone());
+    let event = fleet.history().events.len();
+    let copied = fleet.history().copied.clone();
     fleet.history_mut().setbacks.push(Setback { event, account, to: None, complete_until: 0 });
     let told = fleet
         .command("failover", account, format!("account failover {} {options} --yes {WAIT}", fleet.id(account)))

@@ -62,7 +62,8 @@ pub async fn start(fleet: &Fleet) {
     };
     let request = StartRollout { about, pace: Pace { bake_seconds: 0, requests: 1, finishes: true }, new_cell: false };
     let client = Client::new(Some(&Token::new(&TOKEN.to_uppercase()).expect("long enough")), None);
-    let (api, timeout) = (admin(fleet.shape.control_planes()[0]), Duration::from_secs(8));
+    let api = admin(fleet.shape.control_planes()[0]);
+    let timeout = Duration::from_secs(8);
     let started = client.json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
     fleet.happen(UPGRADE, None, format!("{:?}", started.map(drop)));
 }

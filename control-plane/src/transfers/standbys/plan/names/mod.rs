@@ -42,7 +42,9 @@ pub(crate) async fn deleted(cx: &Context, copy: &Link, mut held: Holdings, began
 }
 
 fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
-    let (account, mut buckets, mut keys) = (held.account.account, Vec::new(), Vec::new());
+    let account = held.account.account;
+    let mut buckets = Vec::new();
+    let mut keys = Vec::new();
     let is_written_off = read::account(view, account)?.is_none();
     for (name, claim) in held.buckets {
         // A rewind or a restore may have brought the bucket back, and this copy may be the last one with its objects.
@@ -82,8 +84,11 @@ pub(crate) async fn adopt(cx: &Context, cell: &CellId, held: &Holdings) -> Resul
 
 /// The steps of [`adopt`], and the buckets whose names belong to other accounts.
 fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
-    let (account, epoch) = (held.account.account, held.account.epoch);
-    let (mut keys, mut buckets, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+    let account = held.account.account;
+    let epoch = held.account.epoch;
+    let mut keys = Vec::new();
+    let mut buckets = Vec::new();
+    let mut conflicts = Vec::new();
     // The cell serves the account already, so something may have been deleted since it listed these.
     for key in &held.account.keys {
         if read::key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
@@ -140,7 +145,9 @@ async fn lacking(
     held: &Holdings,
     (claims, began): (ClaimId, Timestamp),
 ) -> Result<Lacking, DirectoryError> {
-    let (view, mut keys, mut names) = (cx.directory.view().await?, Vec::new(), Vec::new());
+    let view = cx.directory.view().await?;
+    let mut keys = Vec::new();
+    let mut names = Vec::new();
     let Some(known) = read::account(&view, account)? else {
         return Ok((keys, names));
     };

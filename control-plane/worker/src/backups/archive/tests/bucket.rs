@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 async fn with_store(store: S3) -> (Setup, Arc<Mutex<S3>>) {
-    let (mut setup, store) = (Setup::new().await, Arc::new(Mutex::new(store)));
+    let mut setup = Setup::new().await;
+    let store = Arc::new(Mutex::new(store));
     let credentials = setup.dir.path().join("credentials");
     std::fs::write(&credentials, "id\nsecret\n").expect("writable");
     setup.target.to = format!("http://{}/b/fleet", serve(&setup.env, s3::routes(Arc::clone(&store))).await);

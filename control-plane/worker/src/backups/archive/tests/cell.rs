@@ -56,7 +56,8 @@ pub fn routes(cell: Arc<Mutex<Cell>>) -> Router {
 }
 
 async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
-    let (mut cell, call): (_, Call) = (cell.lock(), call::decode(&body).expect("a call"));
+    let mut cell = cell.lock();
+    let call: Call = call::decode(&body).expect("a call");
     if let Some(failure) = cell.fails_once.take() {
         call::encode(&Err::<(), _>(failure))
     } else if let Call::Back { position, follower, .. } = call {

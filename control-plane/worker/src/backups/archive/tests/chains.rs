@@ -154,7 +154,8 @@ async fn a_chain_that_failed_a_drill_is_replaced_once_even_if_the_clock_has_gone
 #[tokio::test]
 async fn an_expired_chain_is_removed_only_when_a_newer_one_has_been_read_back() {
     let mut setup = Setup::new().await;
-    (setup.target.full_days, setup.target.keep_days) = (0, 1);
+    setup.target.full_days = 0;
+    setup.target.keep_days = 1;
     let archive = setup.open().await;
     let good = setup.back_up(&archive, "a").await.expect("backed up");
     let bad = setup.back_up(&archive, "b").await.expect("backed up");
@@ -181,7 +182,8 @@ async fn expired_chains_stay_if_the_leader_finds_damage_that_the_worker_does_not
     ];
     for (case, damage) in cases.into_iter().enumerate() {
         let mut setup = Setup::new().await;
-        (setup.target.full_days, setup.target.keep_days) = (0, 0);
+        setup.target.full_days = 0;
+        setup.target.keep_days = 0;
         let archive = setup.open().await;
         let old = setup.back_up(&archive, "a").await.expect("backed up");
         let new = setup.back_up(&archive, "b").await.expect("backed up");

@@ -6,7 +6,8 @@ use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_moves::damage::{ChunkName, LostChunk};
 
 fn lost(blob: u128) -> LostChunk {
-    let (key, cell) = (blob.to_string(), "c1".parse().expect("a label"));
+    let key = blob.to_string();
+    let cell = "c1".parse().expect("a label");
     let name = ChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
     let object = DamagedObject {
         account_id: account(),

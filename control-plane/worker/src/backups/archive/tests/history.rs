@@ -60,7 +60,8 @@ async fn a_late_backup_is_dated_when_the_account_left_its_cell() {
     let setup = Setup::new().await;
     let archive = setup.open().await;
     let first = setup.back_up(&archive, "a").await.expect("backed up");
-    let (late, at) = (assign(&setup, &archive).await, first.at.plus(days(1)));
+    let late = assign(&setup, &archive).await;
+    let at = first.at.plus(days(1));
     let left = |cell: &str, epoch, at| Event::Left { cell: cell.parse().expect("a label"), epoch: Epoch(epoch), at };
     let events = [left("c1", 1, at), left("c1", 0, first.at), left("c2", 1, first.at)];
     archive.record(account(), &events).await.expect("recorded");

@@ -55,7 +55,9 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
-        let (env, dir, cell) = (Env::for_tests(1), TempDir::new().expect("a temporary directory"), Arc::default());
+        let env = Env::for_tests(1);
+        let dir = TempDir::new().expect("a temporary directory");
+        let cell = Arc::default();
         let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
         std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
         let target = BackupTarget {
@@ -86,8 +88,8 @@ impl Setup {
     /// Runs a task as a worker does.
     async fn run<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
         let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
-        let (pace, reports) =
-            (Pace::new(self.env.clock.clone(), u64::MAX, &Window::default()), Arc::clone(&self.reports));
+        let pace = Pace::new(self.env.clock.clone(), u64::MAX, &Window::default());
+        let reports = Arc::clone(&self.reports);
         let report =
             Arc::new(move |report: T::Report| reports.lock().push(serde_json::to_string(&report).expect("plain data")));
         task.run(Run { links: vec![self.source.link.clone()], pace, env: self.env.clone(), report }).await

@@ -25,7 +25,8 @@ async fn assert_only_reads(setup: &Setup, archive: &Archive) {
 /// A target with two chains, of which the first has expired.
 async fn with_two_chains() -> (Setup, Archive) {
     let mut setup = Setup::new().await;
-    (setup.target.full_days, setup.target.keep_days) = (0, 0);
+    setup.target.full_days = 0;
+    setup.target.keep_days = 0;
     let archive = setup.open().await;
     for key in ["a", "b"] {
         setup.back_up(&archive, key).await.expect("backed up");
@@ -50,7 +51,8 @@ async fn another_fleet_only_reads_until_it_takes_over_and_then_the_former_owner_
 #[tokio::test]
 async fn a_target_without_an_owner_goes_to_the_fleet_that_has_used_it() {
     let (setup, mut archive) = with_two_chains().await;
-    let (now, first) = (setup.env.clock.wall(), archive.chains(account()).await.expect("listed")[0].1);
+    let now = setup.env.clock.wall();
+    let first = archive.chains(account()).await.expect("listed")[0].1;
     // The fleet has a record of a backup, or has set the target before the first one.
     for (since, has_backups) in [(now, true), (first, false)] {
         fs::remove_dir_all(setup.path("owners")).expect("removable");

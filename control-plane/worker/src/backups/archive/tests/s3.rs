@@ -61,7 +61,8 @@ async fn answer(
     headers: HeaderMap,
     body: Bytes,
 ) -> Answer {
-    let (mut store, request) = (store.lock(), format!("{method} {uri}"));
+    let mut store = store.lock();
+    let request = format!("{method} {uri}");
     let fault = store.faults.iter().position(|fault| request.contains(fault.request)).map(|at| store.faults.remove(at));
     let execute = || match uri.path().strip_prefix("/b/") {
         Some(key) => store.object(&method, (key, &query), &headers, body),
@@ -116,7 +117,8 @@ impl S3 {
                 if self.has_versions { "<Status>Enabled</Status>" } else { "" },
             );
         }
-        let (prefix, mut children) = (&query["prefix"], Vec::new());
+        let prefix = &query["prefix"];
+        let mut children = Vec::new();
         for key in self.files.keys().filter(|key| key.starts_with(prefix)) {
             let below = key[prefix.len()..].split_once('/').filter(|_| query.contains_key("delimiter"));
             let version = |name: &str| {

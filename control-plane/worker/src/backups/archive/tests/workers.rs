@@ -93,7 +93,8 @@ async fn a_writer_continues_after_the_index_of_another_writer() {
 #[tokio::test]
 async fn a_writer_adds_no_file_once_its_backup_is_stopped_or_removed() {
     let (setup, archive, point, handle) = with_one_backup().await;
-    let (follower, files) = (setup.cell.lock().follower.clone(), setup.path(&account().to_string()));
+    let follower = setup.cell.lock().follower.clone();
+    let files = setup.path(&account().to_string());
     setup.cell.lock().keys.push("b".into());
     setup.cell.lock().after_page = Some(Box::new(|cell| cell.follower.clear()));
     assert!(matches!(setup.write(&archive, handle.clone()).await, Err(BackupError::Refused(_))));
@@ -131,7 +132,9 @@ async fn a_writer_reports_a_transient_failure_and_completes_by_itself() {
 #[tokio::test]
 async fn a_full_backup_that_was_completed_but_not_recorded_is_not_made_again() {
     let (mut setup, archive, first, _) = with_one_backup().await;
-    (setup.source.needs_full, setup.source.due, setup.source.last_chain) = (true, first.at, Some(first.chain.clone()));
+    setup.source.needs_full = true;
+    setup.source.due = first.at;
+    setup.source.last_chain = Some(first.chain.clone());
     let full = setup.back_up(&archive, "b").await.expect("backed up");
     setup.back_up(&archive, "c").await.expect("backed up");
     assert_eq!(chain_names(&archive).await, [first.chain, full.chain]);

@@ -93,7 +93,8 @@ pub fn check_route(fleet: &Fleet, account: usize, began: u64, reply: &Reply) {
     if !reply.is_done() {
         return;
     }
-    let (history, is_relayed) = (fleet.history(), reply.route == Some(Route::Relayed));
+    let history = fleet.history();
+    let is_relayed = reply.route == Some(Route::Relayed);
     if reply.body.is_empty() && reply.header("etag").is_some() {
         fleet.count(if is_relayed { RELAYED } else { DIRECT }.into());
     }
@@ -113,7 +114,8 @@ pub fn check_route(fleet: &Fleet, account: usize, began: u64, reply: &Reply) {
 async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
     let standbys: Vec<Standby> = fleet.show("account standby").await?;
     for Account { account_id: id, cell: home, .. } in fleet.show::<Vec<Account>>("account list").await? {
-        let (home, has_standby) = (number(home.as_str()), standbys.iter().any(|one| one.account_id == id));
+        let home = number(home.as_str());
+        let has_standby = standbys.iter().any(|one| one.account_id == id);
         for cell in fleet.provisioner.cells() {
             let expected = if cell == home && !has_standby { Route::Direct } else { Route::Relayed };
             for node in fleet.shape.nodes(cell) {
@@ -135,7 +137,8 @@ async fn check_executed_once(fleet: &Fleet, account: usize) {
         return;
     }
     let request = Request::new("GET", format!("{}?versions=", objects::versioned(account)));
-    let (listing, mut seen) = (fleet.insist(account, request).await, BTreeSet::new());
+    let listing = fleet.insist(account, request).await;
+    let mut seen = BTreeSet::new();
     for entry in elements(listing.text(), "Version") {
         let [key, size] = ["Key", "Size"].map(|name| elements(entry, name).next().expect(name));
         fleet.require(seen.insert((key, size)), Rule::Endpoints, || format!("{key} ({size} bytes) was stored twice"));

@@ -240,7 +240,8 @@ async fn write_and_read(
 async fn probe(fleet: &Fleet, cell: Cell) -> Vec<Reply> {
     let both = endpoints(fleet, cell).into_iter().map(|via| {
         let write = new_version(fleet, SMALL);
-        let (get, put) = (Request::new("GET", write.path()).via(via), objects::put_request(&write).via(via));
+        let get = Request::new("GET", write.path()).via(via);
+        let put = objects::put_request(&write).via(via);
         join(fleet.send(ACCOUNT, get), objects::store(fleet, write, put))
     });
     join_all(both).await.into_iter().flat_map(<[Reply; 2]>::from).collect()

@@ -82,7 +82,9 @@ impl Feature for Queues {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, via) = (step.action.name, step.account, objects::entrance(fleet, step));
+        let name = step.action.name;
+        let account = step.account;
+        let via = objects::entrance(fleet, step);
         let body = fleet.history().events.len();
         let request = match name {
             "consume" => return self.consume(fleet, step).await,

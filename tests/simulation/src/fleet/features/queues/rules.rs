@@ -58,7 +58,8 @@ pub fn find_acknowledged(
     first: usize,
     (earlier, present): (&[Delivery], &[Delivery]),
 ) -> Result<(), String> {
-    let (history, mut counts) = (fleet.history(), Vec::new());
+    let history = fleet.history();
+    let mut counts = Vec::new();
     let may_be_deleted =
         |one: &&Delivery| history.of(account, &["delete-message"]).any(|event| event.subject == one.name);
     let found: Vec<_> =
@@ -102,7 +103,8 @@ fn retained_since(history: &History, account: usize, request: &Event) -> u64 {
 
 /// A message must come from a request or command of its account that may have been executed.
 pub fn check_cause(fleet: &Fleet, delivery: &Delivery) {
-    let (history, account) = (fleet.history(), delivery.account);
+    let history = fleet.history();
+    let account = delivery.account;
     let origin = delivery.origin(&history).and_then(|at| history.events.get(at));
     let is_origin = |request: &Event| origin.is_some_and(|origin| std::ptr::eq(origin, request));
     let has_cause = if let Some(record) = delivery.record() {
@@ -164,7 +166,8 @@ pub fn check_sequencers(fleet: &Fleet, all: &[Delivery]) {
     let changes: BTreeSet<_> = all.iter().filter_map(change).collect();
     for (path, first, lower) in &changes {
         for (_, second, higher) in changes.iter().filter(|(other, ..)| other == path) {
-            let (first, second) = (&history.events[*first], &history.events[*second]);
+            let first = &history.events[*first];
+            let second = &history.events[*second];
             if first.until() + exemptions::sequencer_margin(&history, first, second) < second.began {
                 fleet.count(SEQUENCERS.into());
                 fleet.require(lower < higher, Rule::Caused, || {

@@ -17,7 +17,8 @@ use bulkhead_moves::limits::CALL_TIMEOUT;
 
 /// The old cell restarts after a forced failover, and only the isolated worker reaches it.
 pub async fn outdated_job(fleet: &Fleet) {
-    let (home, standby) = (fleet.home(ACCOUNT).await, add_standby(fleet).await);
+    let home = fleet.home(ACCOUNT).await;
+    let standby = add_standby(fleet).await;
     write(fleet).await;
     let nodes = fleet.shape.nodes(home);
     let worker = begin_backup(fleet, nodes.clone()).await;

@@ -48,7 +48,8 @@ pub async fn standbys_and_replication(fleet: &Fleet, step: Step) {
 }
 
 pub async fn backups_and_restores(fleet: &Fleet) {
-    let (id, bucket) = (fleet.id(ACCOUNT), objects::plain(ACCOUNT));
+    let id = fleet.id(ACCOUNT);
+    let bucket = objects::plain(ACCOUNT);
     at_each_step(fleet, &["BackSealed", "ReadChunk"], async || {
         write(fleet).await;
         run(fleet, "backup", format!("backup start {id}")).await;
@@ -75,11 +76,13 @@ async fn at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl AsyncFn()
     loop {
         let known = steps.lock().len();
         let trap = |account| {
-            let (steps, world) = (Arc::clone(&steps), fleet.world.clone());
+            let steps = Arc::clone(&steps);
+            let world = fleet.world.clone();
             // After a power cut, the cell finishes the call. After a kill, the connection closes first.
             let how = [Down::Kill, Down::Power][(known + fleet.seed as usize) % 2];
             fleet.traffic.trap(fleet.id(account), move |sent| {
-                let (mut steps, worker) = (steps.lock(), sent.from);
+                let mut steps = steps.lock();
+                let worker = sent.from;
                 let step = format!("{}{}", sent.name, if sent.is_fenced { " in the fence" } else { "" });
                 let dies = is_worker(&worker) && steps.len() == known && steps.insert(step);
                 if dies {

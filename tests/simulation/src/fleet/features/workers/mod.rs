@@ -99,7 +99,8 @@ async fn hit_busy_worker(fleet: &Fleet, step: Step) {
     if step.action.name == ISOLATE {
         return isolate(fleet, worker, fleet.sleep(step.pick("duration", &[3_000, 10_000, 14_000]))).await;
     }
-    let (how, ms) = (step.pick("how", &[Down::Kill, Down::Power]), step.pick("duration", &[0, 100, 2_000, 9_000]));
+    let how = step.pick("how", &[Down::Kill, Down::Power]);
+    let ms = step.pick("duration", &[0, 100, 2_000, 9_000]);
     outage(fleet, &format!("worker {worker}"), vec![worker], Some(how), fleet.sleep(ms)).await;
 }
 

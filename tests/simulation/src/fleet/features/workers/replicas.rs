@@ -24,7 +24,8 @@ const POLLED_MS: u64 = 3_000;
 
 /// The destination fails over while all workers, but not the control plane, reach its old cell.
 pub async fn outdated_job(fleet: &Fleet, step: Step) {
-    let (source, old) = (fleet.home(ACCOUNT).await, fleet.home(DESTINATION).await);
+    let source = fleet.home(ACCOUNT).await;
+    let old = fleet.home(DESTINATION).await;
     assert_ne!(source, old);
     Replication.act(fleet, step).await;
     let line = format!("account standby add {} --to c{} --wait 60", fleet.id(DESTINATION), 2 - region(old));
@@ -54,7 +55,8 @@ pub async fn outdated_job(fleet: &Fleet, step: Step) {
 
 /// A job recovers from a deposed leader's call, and a change of regions revokes it even if its destinations stay allowed.
 async fn other_revocations(fleet: &Fleet) {
-    let (id, home) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await);
+    let id = fleet.id(ACCOUNT);
+    let home = fleet.home(ACCOUNT).await;
     let nodes: Vec<_> = fleet.shape.nodes(home).into_iter().map(admin).collect();
     let link = Link::new(format!("c{home}").parse().expect("a label"), id, Client::new(Some(&token()), None), &nodes);
     link.begin_replication().await.expect("the cell is up").expect("the cell knows the call");

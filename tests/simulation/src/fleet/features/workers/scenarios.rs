@@ -30,7 +30,8 @@ pub const NO_WORKER: &str = "no transfer worker is running";
 ///
 /// A single node stops for ten minutes, during which the first tickets expire. Of three nodes, the leader stays up without a quorum for one minute.
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
-    let (home, mut stopped) = (fleet.home(ACCOUNT).await, fleet.shape.control_planes());
+    let home = fleet.home(ACCOUNT).await;
+    let mut stopped = fleet.shape.control_planes();
     let (leader, standby) = join(next_caller(fleet, ACCOUNT, stopped.clone()), add_standby(fleet)).await;
     Replication.act(fleet, step).await;
     expect_replicated(fleet).await;
@@ -60,7 +61,9 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
 
 /// A worker keeps running a standby's job while the standby is rebuilt, takes over, or is forced to take over.
 pub async fn outdated_jobs(fleet: &Fleet) {
-    let (id, home, standby) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await, add_standby(fleet).await);
+    let id = fleet.id(ACCOUNT);
+    let home = fleet.home(ACCOUNT).await;
+    let standby = add_standby(fleet).await;
     let switch = async || run(fleet, "failover", format!("account failover {id} --yes")).await;
     beside_outdated_job(fleet, async |worker| {
         remove_standby(fleet, standby).await;
@@ -101,9 +104,11 @@ async fn beside_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
 
 /// An isolated worker copies a rewind to a standby. The directory then goes back to before that standby was added, and the account's cell is lost.
 pub async fn rewind_and_recovery(fleet: &Fleet) {
-    let (id, home) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await);
+    let id = fleet.id(ACCOUNT);
+    let home = fleet.home(ACCOUNT).await;
     let recover = recovery::prepare(fleet).await;
-    let (good, standby) = (write(fleet).await, add_standby(fleet).await);
+    let good = write(fleet).await;
+    let standby = add_standby(fleet).await;
     fleet.sleep(2 * SKEW).await;
     let rewind = format!("account rewind {id} --at {} --yes", exact(Timestamp(fleet.now())));
     fleet.sleep(2 * SKEW).await;
@@ -132,8 +137,10 @@ pub async fn rewind_and_recovery(fleet: &Fleet) {
 
 /// All workers in an account's only region are down. Its transfers wait, although other workers are idle.
 pub async fn residency(fleet: &Fleet) {
-    let (id, home) = (fleet.id(ACCOUNT), fleet.home(ACCOUNT).await);
-    let (allowed, to) = (WORKERS[region(home)], neighbour(home));
+    let id = fleet.id(ACCOUNT);
+    let home = fleet.home(ACCOUNT).await;
+    let allowed = WORKERS[region(home)];
+    let to = neighbour(home);
     assert!(
         fleet.command("regions", ACCOUNT, format!("account regions {id} {}", REGIONS[region(home)])).await.is_done()
     );
